@@ -12,27 +12,42 @@ use std::collections::{BTreeMap, VecDeque};
 struct Node {
     raft: Raft,
     /// The simulated durable state, from which the node would restart.
-    disk: (HardState, Vec<Entry>),
+    disk: Disk,
+}
+
+#[derive(Clone)]
+struct Disk {
+    hard_state: HardState,
+    log: Vec<Entry>,
 }
 
 impl Node {
+    /// Performs the core's I/O until it has none left.
     fn drive(&mut self, network: &mut VecDeque<Message>) {
         loop {
             let ready = self.raft.take_ready();
             if ready.is_empty() {
                 return;
             }
-            network.extend(ready.send); // send these messages now, because they do not depend on a disk write
+
+            // These messages do not depend on a disk write, so they can leave at once.
+            network.extend(ready.send);
+
             if let Some(persist) = ready.persist {
-                let (hard_state, log) = &mut self.disk;
-                *hard_state = persist.hard_state.unwrap_or(*hard_state);
-                if let Some(first) = persist.entries.first() {
-                    log.truncate(first.index.0 as usize - 1); // a new leader can overwrite uncommitted entries
+                if let Some(hard_state) = persist.hard_state {
+                    self.disk.hard_state = hard_state;
                 }
-                log.extend(persist.entries);
-                network.extend(persist.then_send); // these messages may be sent only once the log write is durable
+                // A new leader can overwrite uncommitted entries.
+                if let Some(first) = persist.entries.first() {
+                    self.disk.log.truncate(first.index.0 as usize - 1);
+                }
+                self.disk.log.extend(persist.entries);
+
+                // The write is durable, so the messages that report it may be sent.
+                network.extend(persist.then_send);
                 self.raft.handle_persisted(persist.token);
             }
+
             for entry in ready.apply {
                 if entry.kind == EntryKind::Command {
                     println!("node {} applies {}: {:?}", self.raft.id(), entry.index, entry.data);
@@ -44,17 +59,25 @@ impl Node {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    // All initial members start from the same log, whose only entry is the membership.
     let ids = [1, 2, 3].map(NodeId);
-    let disk =
-        (HardState { term: Term(1), vote: None }, vec![Raft::bootstrap_entry(&Membership::of_voters(ids))]);
+    let initial = Disk {
+        hard_state: HardState { term: Term(1), vote: None },
+        log: vec![Raft::bootstrap_entry(&Membership::of_voters(ids))],
+    };
+
     let mut nodes = BTreeMap::new();
     for id in ids {
-        let (hard_state, entries) = disk.clone();
-        let restored = Restored { hard_state, entries, ..Restored::blank() };
+        let disk = initial.clone();
+        let restored =
+            Restored { hard_state: disk.hard_state, entries: disk.log.clone(), ..Restored::blank() };
         let raft = Raft::new(Config::with_defaults(id, id.0), restored)?;
-        nodes.insert(id, Node { raft, disk: disk.clone() });
+        nodes.insert(id, Node { raft, disk });
     }
-    let (mut network, mut words) = (VecDeque::new(), vec!["three", "two", "one"]);
+
+    // Run until every node has applied five entries: the membership, the leader's no-op and three words.
+    let mut network = VecDeque::new();
+    let mut words = vec!["three", "two", "one"];
     while nodes.values().any(|node| node.raft.applied_index().0 < 5) {
         for node in nodes.values_mut() {
             node.raft.tick();
@@ -65,6 +88,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             }
             node.drive(&mut network);
         }
+
         while let Some(message) = network.pop_front() {
             if let Some(node) = nodes.get_mut(&message.to) {
                 node.raft.step(message);

@@ -36,6 +36,7 @@ const WINDOWS_OF_DISK: usize = 8;
 struct Windows(VecDeque<(u64, u32)>);
 
 impl Windows {
+    /// Records a delay of `ticks` in `window`, and forgets all but the newest `keep` windows.
     fn record(&mut self, window: u64, ticks: u32, keep: usize) {
         match self.0.back_mut() {
             Some((newest, longest)) if *newest == window => *longest = ticks.max(*longest),
@@ -46,8 +47,10 @@ impl Windows {
         }
     }
 
+    /// Returns the longest delay in `window` or a later one, or 0 if there is none.
     fn longest_since(&self, window: u64) -> u32 {
-        self.0.iter().filter(|(at, _)| *at >= window).map(|(_, ticks)| *ticks).max().unwrap_or(0)
+        let recent = self.0.iter().filter(|(at, _)| *at >= window);
+        recent.map(|(_, ticks)| *ticks).max().unwrap_or(0)
     }
 
     /// Returns the median of the longest delay in each recent measurement window. With an even number of
@@ -55,7 +58,7 @@ impl Windows {
     fn median(&self) -> u32 {
         let mut longest: Vec<u32> = self.0.iter().map(|(_, ticks)| *ticks).collect();
         longest.sort_unstable();
-        longest.len().checked_sub(1).map_or(0, |last| longest[last / 2])
+        if longest.is_empty() { 0 } else { longest[(longest.len() - 1) / 2] }
     }
 }
 
@@ -140,14 +143,17 @@ impl AdaptiveTimeout {
         self.adapt(now);
     }
 
+    /// Returns the number of the measurement window that contains the tick `now`.
     fn window(&self, now: u64) -> u64 {
         now / (WINDOW_TIMEOUTS * u64::from(self.min_ticks))
     }
 
+    /// Recomputes the election timeout from the delays that are still remembered.
     fn adapt(&mut self, now: u64) {
-        let since = (self.window(now) + 1).saturating_sub(WINDOWS_REMEMBERED);
-        let needed = self.delays.longest_since(since).max(self.disk.median().saturating_mul(MARGIN));
-        self.timeout = needed.clamp(self.min_ticks, self.max_ticks);
+        let oldest_window = (self.window(now) + 1).saturating_sub(WINDOWS_REMEMBERED);
+        let for_network = self.delays.longest_since(oldest_window);
+        let for_disk = self.disk.median().saturating_mul(MARGIN);
+        self.timeout = for_network.max(for_disk).clamp(self.min_ticks, self.max_ticks);
     }
 }
 

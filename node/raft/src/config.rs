@@ -97,6 +97,7 @@ impl Config {
         if self.id == NodeId(0) {
             return Err(ConfigError::ZeroId);
         }
+
         let limits = [
             ("election_stretch_max", self.election_stretch_max as usize),
             ("heartbeat_ticks", self.heartbeat_ticks as usize),
@@ -110,6 +111,7 @@ impl Config {
         if let Some(&(setting, _)) = limits.iter().find(|(_, value)| *value == 0) {
             return Err(ConfigError::Zero { setting });
         }
+
         if self.heartbeat_ticks.saturating_mul(2) >= self.election_ticks {
             return Err(ConfigError::HeartbeatTooSlow {
                 heartbeat: self.heartbeat_ticks,

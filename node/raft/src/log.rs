@@ -22,8 +22,11 @@ use std::sync::Arc;
 /// A node's in-memory Raft log.
 #[derive(Clone, Debug)]
 pub(crate) struct Log {
-    /// The index and term of the last compacted entry, or (0, 0) if the log was never compacted.
-    compacted: (Index, Term),
+    /// The index of the last compacted entry, or 0 if the log was never compacted.
+    compacted: Index,
+    /// The term of the last compacted entry. The consistency check needs it for an append of the first entry
+    /// after it (thesis 5.1).
+    compacted_term: Term,
     /// The log's consecutive entries, starting right after the last compacted entry.
     entries: VecDeque<Entry>,
     /// The total size of the entries in the in-memory log, in bytes.
@@ -31,12 +34,13 @@ pub(crate) struct Log {
     /// The memberships in the log with their entry indexes, oldest first. The first is the membership as of
     /// the last compacted entry.
     memberships: VecDeque<(Index, Arc<Membership>)>,
+    /// The highest index known to be committed (commitIndex in the thesis).
     commit: Index,
+    /// The highest index that the driver has reported as applied (lastApplied in the thesis).
     applied: Index,
-    /// The index of the last entry passed to the driver (the code that embeds the Raft core) to apply.
+    /// The index of the last entry passed to the driver to apply.
     handed_out: Index,
-    /// The total size of the entries passed to the driver (the code that embeds the Raft core) to apply, but
-    /// not yet reported as applied.
+    /// The total size of the entries passed to the driver to apply, but not yet reported as applied.
     handed_out_bytes: usize,
     /// The last index up to which the log on disk is known to match the log in memory.
     stable: Index,
@@ -54,7 +58,8 @@ impl Log {
     ) -> Result<Log, (Index, DecodeError)> {
         let last = Index(snapshot.index.0 + entries.len() as u64);
         let mut log = Log {
-            compacted: (snapshot.index, snapshot.term),
+            compacted: snapshot.index,
+            compacted_term: snapshot.term,
             entries: VecDeque::new(),
             bytes: 0,
             memberships: VecDeque::from([(snapshot.index, snapshot.membership)]),
@@ -65,6 +70,7 @@ impl Log {
             stable: last,
             unsent: last.next(),
         };
+
         for entry in &entries {
             if entry.kind == EntryKind::Membership {
                 let membership = Membership::decode(&entry.data).map_err(|error| (entry.index, error))?;
@@ -77,19 +83,19 @@ impl Log {
     }
 
     pub(crate) fn compacted(&self) -> Index {
-        self.compacted.0
+        self.compacted
     }
 
     pub(crate) fn first(&self) -> Index {
-        self.compacted.0.next()
+        self.compacted.next()
     }
 
     pub(crate) fn last(&self) -> Index {
-        Index(self.compacted.0.0 + self.entries.len() as u64)
+        Index(self.compacted.0 + self.entries.len() as u64)
     }
 
     pub(crate) fn last_term(&self) -> Term {
-        self.entries.back().map_or(self.compacted.1, |entry| entry.term)
+        self.entries.back().map_or(self.compacted_term, |entry| entry.term)
     }
 
     pub(crate) fn commit(&self) -> Index {
@@ -138,15 +144,17 @@ impl Log {
     }
 
     fn newest_membership(&self) -> &(Index, Arc<Membership>) {
-        let newest = self.memberships.back();
-        newest.unwrap_or_else(|| panic!("the log at {:?} has lost its memberships", self.compacted))
+        let Some(newest) = self.memberships.back() else {
+            panic!("the log at {:?} has lost its memberships", (self.compacted, self.compacted_term))
+        };
+        newest
     }
 
     /// Returns the term of the entry at `index`, or `None` if the index is past the end or before the
     /// compaction point.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
-        if index == self.compacted.0 {
-            return Some(self.compacted.1);
+        if index == self.compacted {
+            return Some(self.compacted_term);
         }
         self.entries.get(self.position(index)?).map(|entry| entry.term)
     }
@@ -156,17 +164,23 @@ impl Log {
         self.term_at(index) == Some(term)
     }
 
-    /// Returns whether a different entry is known to be committed at `index`. A compacted entry's term is at
-    /// most that of the compaction point.
+    /// Returns whether an entry of a term other than `term` is known to be committed at `index`.
     pub(crate) fn has_committed_other(&self, index: Index, term: Term) -> bool {
-        index <= self.commit && self.term_at(index).map_or(term > self.compacted.1, |own| own != term)
+        if index > self.commit {
+            return false;
+        }
+        match self.term_at(index) {
+            Some(own_term) => own_term != term,
+            // The entry is compacted, so all that is known is an upper bound on its term.
+            None => term > self.compacted_term,
+        }
     }
 
     /// Returns the metadata for a snapshot taken at `index`.
     pub(crate) fn snapshot_meta_at(&self, index: Index) -> Option<SnapshotMeta> {
         let term = self.term_at(index)?;
-        let newest = self.memberships.iter().rev().find(|(at, _)| *at <= index)?;
-        Some(SnapshotMeta { index, term, membership: Arc::clone(&newest.1) })
+        let (_, membership) = self.memberships.iter().rev().find(|(at, _)| *at <= index)?;
+        Some(SnapshotMeta { index, term, membership: Arc::clone(membership) })
     }
 
     /// Returns whether a candidate's log is at least as up-to-date as this node's log: compares the last
@@ -181,17 +195,20 @@ impl Log {
     /// Terms never decrease along a log, which allows a binary search. The result is below the compaction
     /// point only if `index` is.
     pub(crate) fn last_with_term_at_most(&self, index: Index, term: Term) -> Index {
-        if index <= self.compacted.0 {
+        if index <= self.compacted {
             return index;
         }
-        let not_above = self.entries.partition_point(|entry| entry.term <= term) as u64;
-        index.min(Index(self.compacted.0.0 + not_above))
+        let count = self.entries.partition_point(|entry| entry.term <= term);
+        let highest = Index(self.compacted.0 + count as u64);
+        index.min(highest)
     }
 
     /// Appends the next entry, and returns whether it changed the membership.
     pub(crate) fn append(&mut self, entry: Entry) -> bool {
         assert_eq!(entry.index, self.last().next(), "appended out of order");
         assert!(entry.term >= self.last_term(), "appended {entry:?} after term {}", self.last_term());
+
+        // A membership takes effect at once, without waiting for its entry to commit (thesis 4.1).
         let changes_membership = entry.kind == EntryKind::Membership;
         if changes_membership {
             // Decoding fails if a newer version wrote the membership entry. Skipping the entry would leave
@@ -201,6 +218,7 @@ impl Log {
             });
             self.memberships.push_back((entry.index, Arc::new(membership)));
         }
+
         self.bytes += entry.size_bytes();
         self.entries.push_back(entry);
         changes_membership
@@ -211,20 +229,25 @@ impl Log {
     pub(crate) fn truncate(&mut self, from: Index) -> bool {
         assert!(from > self.commit, "truncation from {from} at or below commit {}", self.commit);
         assert!(from <= self.last(), "truncation from {from} beyond the end {}", self.last());
+
         let keep = (from.0 - self.first().0) as usize;
         while self.entries.len() > keep {
             if let Some(entry) = self.entries.pop_back() {
                 self.bytes -= entry.size_bytes();
             }
         }
-        let memberships = self.memberships.len();
-        // This loop never removes the log's first membership, which is at or before the compaction point.
+
+        // Fall back to the last membership that remains (thesis 4.1). This loop never removes the first one,
+        // which is at or before the compaction point.
+        let memberships_before = self.memberships.len();
         while self.membership_index() >= from {
             self.memberships.pop_back();
         }
+
+        // The disk may still have the removed entries, so their replacements need a write of their own.
         self.stable = self.stable.min(from.prev());
         self.unsent = self.unsent.min(from);
-        self.memberships.len() != memberships
+        self.memberships.len() != memberships_before
     }
 
     /// Advances the commit index to `index`, capped at the end of the log. Returns whether the commit index
@@ -272,6 +295,7 @@ impl Log {
             if self.handed_out_bytes > 0 && self.handed_out_bytes + bytes > max_bytes {
                 break;
             }
+
             entries.push(entry.clone());
             self.handed_out_bytes += bytes;
             self.handed_out = self.handed_out.next();
@@ -292,15 +316,20 @@ impl Log {
     /// Drops the entries up to and including index `to`, which must already have been applied.
     pub(crate) fn compact(&mut self, to: Index) {
         assert!(to <= self.applied, "compaction to {to} beyond applied {}", self.applied);
-        while self.compacted.0 < to {
+
+        while self.compacted < to {
             let Some(entry) = self.entries.pop_front() else { break };
             self.bytes -= entry.size_bytes();
-            self.compacted = (entry.index, entry.term);
+            self.compacted = entry.index;
+            self.compacted_term = entry.term;
         }
         if self.entries.is_empty() {
             self.entries.shrink_to_fit();
         }
-        while self.memberships.get(1).is_some_and(|(at, _)| *at <= self.compacted.0) {
+
+        // Keep the membership as of the compaction point, although its entry is gone. Snapshots need it, and
+        // so does a truncation of all later ones.
+        while self.memberships.get(1).is_some_and(|(at, _)| *at <= self.compacted) {
             self.memberships.pop_front();
         }
     }
@@ -310,14 +339,19 @@ impl Log {
     pub(crate) fn install_snapshot(&mut self, meta: &SnapshotMeta) {
         assert!(meta.index > self.commit, "snapshot at {} behind commit {}", meta.index, self.commit);
         assert!(!self.matches(meta.index, meta.term), "the log holds the snapshot's entry {}", meta.index);
+
         self.entries.clear();
         self.bytes = 0;
         self.memberships = VecDeque::from([(meta.index, Arc::clone(&meta.membership))]);
-        self.compacted = (meta.index, meta.term);
+        self.compacted = meta.index;
+        self.compacted_term = meta.term;
+
+        // The snapshot is the result of applying committed entries, and replaces the state machine.
         self.commit = meta.index;
         self.applied = meta.index;
         self.handed_out = meta.index;
         self.handed_out_bytes = 0;
+
         // The snapshot's index counts as durable, because the driver made the snapshot durable before
         // installing it.
         self.stable = meta.index;
@@ -328,15 +362,7 @@ impl Log {
     /// is always included, whatever its size.
     pub(crate) fn entries_from(&self, from: Index, max_bytes: usize) -> (Vec<Entry>, usize) {
         let Some(start) = self.position(from) else { return (Vec::new(), 0) };
-        let (mut bytes, mut count) = (0, 0);
-        for entry in self.entries.range(start..) {
-            let size = entry.size_bytes();
-            if count > 0 && bytes + size > max_bytes {
-                break;
-            }
-            bytes += size;
-            count += 1;
-        }
+        let (count, bytes) = count_fitting(self.entries.range(start..), max_bytes);
         (self.entries.range(start..start + count).cloned().collect(), bytes)
     }
 
@@ -352,15 +378,18 @@ impl Log {
 
     /// Asserts that the log's indexes (compacted, applied, commit, durable and last) are correctly ordered.
     pub(crate) fn check(&self) {
-        let (compacted, last) = (self.compacted.0, self.last());
-        let applies = compacted <= self.applied
+        let compacted = self.compacted;
+        let last = self.last();
+        let is_apply_ordered = compacted <= self.applied
             && self.applied <= self.handed_out
             && self.handed_out <= self.commit
             && self.handed_out <= self.stable
             && self.commit <= last;
-        let persists = compacted <= self.stable && self.stable < self.unsent && self.unsent <= last.next();
+        let is_persist_ordered =
+            compacted <= self.stable && self.stable < self.unsent && self.unsent <= last.next();
+
         assert!(
-            applies && persists,
+            is_apply_ordered && is_persist_ordered,
             "log out of order: compacted {compacted}, applied {}, handed out {}, stable {}, unsent {}, commit {}, last {last}",
             self.applied,
             self.handed_out,
@@ -369,6 +398,25 @@ impl Log {
             self.commit,
         );
     }
+}
+
+/// Returns how many of the first `entries` fit in `max_bytes`, and their total size. The first entry always
+/// counts, because one that exceeds the limit could otherwise never be sent.
+pub(crate) fn count_fitting<'a>(
+    entries: impl Iterator<Item = &'a Entry>,
+    max_bytes: usize,
+) -> (usize, usize) {
+    let mut count = 0;
+    let mut bytes = 0;
+    for entry in entries {
+        let size = entry.size_bytes();
+        if count > 0 && bytes + size > max_bytes {
+            break;
+        }
+        count += 1;
+        bytes += size;
+    }
+    (count, bytes)
 }
 
 #[cfg(test)]

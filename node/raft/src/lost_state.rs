@@ -6,7 +6,7 @@
 use crate::message::{Body, Message};
 use crate::node::Raft;
 use crate::ready::Anomaly;
-use crate::types::{EntryId, Index, NodeId, Term};
+use crate::types::{Entry, EntryId, Index, NodeId, Term};
 use std::collections::BTreeSet;
 
 /// A follower's knowledge of how far its log matches that of the current term's leader.
@@ -32,7 +32,7 @@ impl Raft {
         self.become_follower(term.max(self.hard_state.term), None);
         if self.hard_state.vote.is_none() {
             self.hard_state.vote = Some(self.config.id);
-            self.hard_state_unsent = true;
+            self.hard_state_dirty = true;
         }
         self.is_suspended = false;
         self.reset_election_timer();
@@ -61,24 +61,24 @@ impl Raft {
     /// Reports any anomaly that a message reveals, and returns whether the message may be processed.
     pub(crate) fn screen(&mut self, message: &Message) -> bool {
         let Message { from, term, ref body, .. } = *message;
+
+        // A message from an earlier term proves nothing, because the logs may have changed since.
         if term < self.hard_state.term {
             return !self.is_suspended;
         }
-        let is_current = term == self.hard_state.term;
-        if matches!(body, Body::Append { .. } | Body::Heartbeat { .. })
-            && self.depose_rival_leaders(from, term)
-        {
+
+        let claims_leadership = matches!(body, Body::Append { .. } | Body::Heartbeat { .. });
+        if claims_leadership && self.depose_rival_leaders(from, term) {
             return false;
         }
+
+        let is_current = term == self.hard_state.term;
         let has_lost_entries = match *body {
+            // A heartbeat's commit index is capped at the index that this node has acknowledged.
             Body::Heartbeat { commit, .. } => commit > self.log.last(),
+
             Body::Append { prev_index, prev_term, ref entries, commit } => {
-                let mut ids = [(prev_index, prev_term)]
-                    .into_iter()
-                    .chain(entries.iter().map(|entry| (entry.index, entry.term)));
-                if let Some((index, _)) =
-                    ids.find(|(index, term)| self.log.has_committed_other(*index, *term))
-                {
+                if let Some(index) = self.find_committed_conflict(prev_index, prev_term, entries) {
                     // An uncommitted entry proves nothing: this node may have crashed before it stored the
                     // term that has deposed the sender.
                     if index <= commit {
@@ -86,10 +86,14 @@ impl Raft {
                     }
                     return false;
                 }
-                is_current
-                    && (self.log.first()..=self.leader_match.acknowledged).contains(&prev_index)
-                    && !self.log.matches(prev_index, prev_term)
+
+                // The consistency check cannot fail at an entry that this node has acknowledged to this
+                // leader, unless the entry is compacted.
+                let acknowledged = self.log.first()..=self.leader_match.acknowledged;
+                is_current && acknowledged.contains(&prev_index) && !self.log.matches(prev_index, prev_term)
             }
+
+            // A leader never truncates its log, so no follower can match more of it than there is.
             Body::AppendAccepted { match_index } | Body::SnapshotInstalled { match_index }
                 if is_current && self.is_leader() && match_index > self.log.last() =>
             {
@@ -98,11 +102,26 @@ impl Raft {
             }
             _ => false,
         };
+
         if has_lost_entries {
             self.anomalies.push(Anomaly::LostEntries { term });
             self.suspend();
         }
         !self.is_suspended
+    }
+
+    /// Returns the first index at which an append contradicts an entry that this node has committed.
+    fn find_committed_conflict(
+        &self,
+        prev_index: Index,
+        prev_term: Term,
+        entries: &[Entry],
+    ) -> Option<Index> {
+        if self.log.has_committed_other(prev_index, prev_term) {
+            return Some(prev_index);
+        }
+        let conflict = entries.iter().find(|entry| self.log.has_committed_other(entry.index, entry.term));
+        conflict.map(|entry| entry.index)
     }
 
     /// Enters the next term if `from` claims to lead a term that has another leader. Returns whether that was

@@ -190,12 +190,16 @@ impl Membership {
     /// [`Membership::simple`], this method rejects the removal of an unknown node.
     pub fn change(&self, changes: &[Change], context: Bytes) -> Result<Membership, ChangeError> {
         for change in changes {
-            match *change {
-                _ if change.node() == NodeId(0) => return Err(ChangeError::ZeroNode),
-                Change::Remove(id) if !self.is_member(id) => return Err(ChangeError::UnknownMember(id)),
-                _ => {}
+            if change.node() == NodeId(0) {
+                return Err(ChangeError::ZeroNode);
+            }
+            if let Change::Remove(id) = *change
+                && !self.is_member(id)
+            {
+                return Err(ChangeError::UnknownMember(id));
             }
         }
+
         let mut next = match self.simple(changes) {
             Err(ChangeError::NeedsJoint) => self.enter_joint(true, changes)?,
             other => other?,
@@ -204,6 +208,7 @@ impl Membership {
         Ok(next)
     }
 
+    /// Applies `changes` in order, and checks that a voter remains.
     fn with_all(mut self, changes: &[Change]) -> Result<Membership, ChangeError> {
         for &change in changes {
             self.apply(change);
@@ -215,11 +220,14 @@ impl Membership {
         Ok(self)
     }
 
+    /// Gives a node the role that `change` names, whatever its role was.
     fn apply(&mut self, change: Change) {
         let id = change.node();
         if id == NodeId(0) {
             return;
         }
+
+        // The outgoing voters stay as they are until the cluster leaves joint consensus.
         self.voters.remove(&id);
         self.learners.remove(&id);
         self.learners_next.remove(&id);
@@ -243,11 +251,16 @@ impl Membership {
             && (joint || (self.learners_next.is_empty() && !self.auto_leave))
     }
 
-    /// Encodes the membership as the payload of a log entry.
+    /// Encodes the membership as the payload of a log entry. Each set is a `u32` count followed by that many
+    /// `u64` IDs, all little-endian.
+    /// ```text
+    /// | version | auto_leave | voters | outgoing | learners | learners_next | context |
+    /// ```
     pub fn encode(&self) -> Bytes {
         let sets = [&self.voters, &self.outgoing, &self.learners, &self.learners_next];
         let ids: usize = sets.iter().map(|set| set.len()).sum();
         let mut out = BytesMut::with_capacity(2 + 4 * sets.len() + 8 * ids + self.context.len());
+
         out.put_u8(VERSION);
         out.put_u8(u8::from(self.auto_leave));
         for set in sets {
@@ -274,13 +287,16 @@ impl Membership {
             Ok(_) => return Err(DecodeError::Inconsistent),
             Err(_) => return Err(DecodeError::WrongLength),
         };
+
         let mut sets: [BTreeSet<NodeId>; 4] = Default::default();
         for set in &mut sets {
             let count = rest.try_get_u32_le().map_err(|_| DecodeError::WrongLength)?;
             for _ in 0..count {
-                set.insert(NodeId(rest.try_get_u64_le().map_err(|_| DecodeError::WrongLength)?));
+                let id = rest.try_get_u64_le().map_err(|_| DecodeError::WrongLength)?;
+                set.insert(NodeId(id));
             }
         }
+
         let [voters, outgoing, learners, learners_next] = sets;
         let membership = Membership { voters, outgoing, learners, learners_next, auto_leave, context: rest };
         if membership.check() { Ok(membership) } else { Err(DecodeError::Inconsistent) }

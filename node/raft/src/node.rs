@@ -22,6 +22,7 @@ use crate::status::{PeerStatus, Role, Status};
 use crate::types::{Entry, EntryId, EntryKind, HardState, Index, NodeId, Term};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -60,23 +61,70 @@ impl Restored {
     #[must_use]
     pub fn with_state(mut self, state: SnapshotMeta) -> Restored {
         self.applied = state.index;
-        let offset = state.index.0.checked_sub(self.snapshot.index.0.saturating_add(1));
-        let term = match offset {
-            None => (state.index == self.snapshot.index).then_some(self.snapshot.term),
-            Some(offset) => self.entries.get(offset as usize).map(|entry| entry.term),
-        };
+
         // A state machine that is older than the start of the log cannot be recovered, so leave that state
         // unchanged for `Raft::new` to reject.
-        if term != Some(state.term) && state.index >= self.snapshot.index {
-            if state.term > self.hard_state.term {
-                // Adopt the snapshot's term without a vote. Any vote cast in that term would be in the
-                // persisted hard state.
-                self.hard_state = HardState { term: state.term, vote: None };
-            }
-            self.entries.clear();
-            self.snapshot = state;
+        if state.index < self.snapshot.index {
+            return self;
         }
+        if self.term_at(state.index) == Some(state.term) {
+            return self;
+        }
+
+        // The state machine comes from a snapshot, and the log was not reset. Finish the installation.
+        if state.term > self.hard_state.term {
+            // Adopt the snapshot's term without a vote. Any vote cast in that term would be in the persisted
+            // hard state.
+            self.hard_state = HardState { term: state.term, vote: None };
+        }
+        self.entries.clear();
+        self.snapshot = state;
         self
+    }
+
+    /// Returns the term of the entry at `index`, if the log has that entry or starts right after it.
+    fn term_at(&self, index: Index) -> Option<Term> {
+        let first = self.snapshot.index.0.saturating_add(1);
+        match index.0.checked_sub(first) {
+            Some(offset) => self.entries.get(offset as usize).map(|entry| entry.term),
+            None => (index == self.snapshot.index).then_some(self.snapshot.term),
+        }
+    }
+
+    /// Checks that the entries are consecutive, that their terms neither decrease nor exceed the current
+    /// term, and that the applied index is within the log.
+    fn validate(&self) -> Result<(), RestoreError> {
+        let current_term = self.hard_state.term;
+        let out_of_order = |index, term, before| RestoreError::TermOutOfOrder {
+            index,
+            term,
+            before,
+            hard_state: current_term,
+        };
+
+        let compacted = self.snapshot.index;
+        if self.snapshot.term > current_term {
+            return Err(out_of_order(compacted, self.snapshot.term, self.snapshot.term));
+        }
+
+        let mut expected = compacted.next();
+        let mut prev_term = self.snapshot.term;
+        for entry in &self.entries {
+            if entry.index != expected {
+                return Err(RestoreError::NotContiguous { expected, found: entry.index });
+            }
+            if entry.term < prev_term || entry.term > current_term {
+                return Err(out_of_order(entry.index, entry.term, prev_term));
+            }
+            expected = expected.next();
+            prev_term = entry.term;
+        }
+
+        let last = expected.prev();
+        if self.applied < compacted || self.applied > last {
+            return Err(RestoreError::AppliedOutsideLog { applied: self.applied, compacted, last });
+        }
+        Ok(())
     }
 }
 
@@ -88,13 +136,16 @@ pub struct Raft {
     pub(crate) log: Log,
     pub(crate) hard_state: HardState,
     /// Whether the term or vote has changed since they were last passed to the driver to persist.
-    pub(crate) hard_state_unsent: bool,
-    /// An installed snapshot after which the log on disk must restart, if that log write has not yet been
-    /// requested from the driver (the code that embeds the Raft core).
-    pub(crate) snapshot_unsent: Option<SnapshotMeta>,
+    pub(crate) hard_state_dirty: bool,
+    /// An installed snapshot after which the log on disk must restart, until that write is passed to the
+    /// driver.
+    pub(crate) snapshot_to_persist: Option<SnapshotMeta>,
+    /// The log writes that the driver has not yet reported as durable.
     pub(crate) pipeline: Pipeline,
+    /// The messages for the next `Ready`, each with the state that must be durable before it is sent.
     pub(crate) outbox: Vec<(After, Message)>,
     pub(crate) role: RoleState,
+    /// The leader of the current term, if known. A campaign or an election timeout clears it.
     pub(crate) leader: Option<NodeId>,
     /// The number of clock ticks since this `Raft` instance was created.
     pub(crate) now: u64,
@@ -120,12 +171,15 @@ pub struct Raft {
     /// Peers whose connection the driver has reported as lost. A disconnected leader no longer counts as
     /// alive.
     pub(crate) disconnected: BTreeSet<NodeId>,
+
+    // The fields from here to `stepped_down` collect output for the `Ready` fields of the same names.
     pub(crate) reads_confirmed: Vec<ReadConfirmed>,
     pub(crate) reads_dropped: Vec<ReadId>,
     pub(crate) snapshots_wanted: Vec<NodeId>,
     pub(crate) entries_wanted: Vec<(NodeId, Index)>,
     pub(crate) membership_changed: bool,
     pub(crate) stepped_down: Option<StepDownReason>,
+
     /// The role, term and leader when the driver last took the core's output (`Ready`), used to detect
     /// changes.
     reported: (Role, Term, Option<NodeId>),
@@ -136,42 +190,20 @@ impl Raft {
     /// is inconsistent.
     pub fn new(config: Config, restored: Restored) -> Result<Raft, RestoreError> {
         config.validate()?;
+        restored.validate()?;
+
         let Restored { hard_state, snapshot, entries, applied } = restored;
-        let compacted = snapshot.index;
-        let (mut expected, mut before) = (compacted.next(), snapshot.term);
-        if before > hard_state.term {
-            let (index, term) = (compacted, before);
-            return Err(RestoreError::TermOutOfOrder { index, term, before, hard_state: hard_state.term });
-        }
-        for entry in &entries {
-            if entry.index != expected {
-                return Err(RestoreError::NotContiguous { expected, found: entry.index });
-            }
-            if entry.term < before || entry.term > hard_state.term {
-                let (index, term) = (entry.index, entry.term);
-                return Err(RestoreError::TermOutOfOrder {
-                    index,
-                    term,
-                    before,
-                    hard_state: hard_state.term,
-                });
-            }
-            (expected, before) = (expected.next(), entry.term);
-        }
-        let last = expected.prev();
-        if applied < compacted || applied > last {
-            return Err(RestoreError::AppliedOutsideLog { applied, compacted, last });
-        }
         let log = Log::new(snapshot, entries, applied)
             .map_err(|(index, source)| RestoreError::Membership { index, source })?;
+
         let seed = config.seed;
         let adaptive_timeout = AdaptiveTimeout::new(config.election_ticks, config.election_stretch_max);
         let mut raft = Raft {
             config,
             log,
             hard_state,
-            hard_state_unsent: false,
-            snapshot_unsent: None,
+            hard_state_dirty: false,
+            snapshot_to_persist: None,
             pipeline: Pipeline::default(),
             outbox: Vec::new(),
             role: RoleState::Follower,
@@ -197,6 +229,7 @@ impl Raft {
             stepped_down: None,
             reported: (Role::Follower, hard_state.term, None),
         };
+
         raft.reset_election_timer();
         raft.check();
         Ok(raft)
@@ -224,17 +257,23 @@ impl Raft {
 
     /// Returns the number of ticks until the next heartbeat or election.
     pub fn ticks_until_timer(&self) -> u32 {
-        match (self.leading(), self.leader) {
-            (Some(leader), _) => self.config.heartbeat_ticks - leader.ticks_since_heartbeat,
-            (None, Some(_)) => self.timeout.saturating_sub(self.elapsed),
-            (None, None) => 1,
+        if let Some(leader) = self.leading() {
+            return self.config.heartbeat_ticks - leader.ticks_since_heartbeat;
+        }
+        match self.leader {
+            Some(_) => self.timeout.saturating_sub(self.elapsed),
+            // Without a leader, any tick may start a campaign or repeat its requests.
+            None => 1,
         }
     }
 
     /// Processes a message from a peer. The network may drop, delay, reorder and duplicate messages.
     pub fn step(&mut self, message: Message) {
-        let me = self.config.id;
-        if message.to == me && message.from != me && self.screen(&message) && self.admit_term(&message) {
+        let is_from_peer = message.to == self.config.id && message.from != self.config.id;
+
+        // Screening compares the message with this node's term and leader, so it comes before `admit_term`
+        // can change them.
+        if is_from_peer && self.screen(&message) && self.admit_term(&message) {
             self.step_in_term(message);
         }
         self.check();
@@ -246,67 +285,91 @@ impl Raft {
     /// Returns `true` if the caller should process the message: it is in the current term, or is a pre-vote
     /// message for a future term. Returns `false` if the message needs no further handling.
     fn admit_term(&mut self, message: &Message) -> bool {
-        let Message { from, term, ref body, .. } = *message;
-        if term > self.hard_state.term {
-            match body {
-                // Pre-vote requests and grants carry a future term that no node has entered, so do not adopt
-                // that term.
-                Body::PreVote { .. } | Body::PreVoteReply { granted: true } => {}
-                // Ignore a vote request, including its higher term, while the current leader is alive. This
-                // keeps removed or partitioned nodes from disrupting the cluster (thesis 4.2.3).
-                Body::Vote { transfer: false, .. } if self.is_leader_alive() => return false,
-                Body::Append { .. } | Body::Heartbeat { .. } => self.become_follower(term, Some(from)),
-                _ => self.become_follower(term, None),
+        match message.term.cmp(&self.hard_state.term) {
+            Ordering::Equal => true,
+            Ordering::Greater => self.admit_higher_term(message),
+            Ordering::Less => {
+                self.reject_stale_term(message);
+                false
             }
-        } else if term < self.hard_state.term {
-            match body {
-                // Reply with the current term, or a stale candidate or leader might never learn of that term
-                // (hazard 11).
-                Body::PreVote { .. } => {
-                    self.send(After::Nothing, from, Body::PreVoteReply { granted: false })
-                }
-                Body::Vote { .. } => self.send(After::HardState, from, Body::VoteReply { granted: false }),
-                Body::Append { .. } | Body::Heartbeat { .. } => {
-                    self.send(After::HardState, from, Body::HeartbeatReply { context: 0 });
-                }
-                // A response from an earlier term suggests that the election timeout is too short. Other
-                // stale messages are dropped.
-                Body::VoteReply { .. } | Body::HeartbeatReply { .. } => {
-                    self.adaptive_timeout.record_late_response(self.now)
-                }
-                _ => {}
+        }
+    }
+
+    /// Becomes a follower in a message's higher term, with two exceptions that protect a healthy leader.
+    /// Returns whether the caller should process the message.
+    fn admit_higher_term(&mut self, message: &Message) -> bool {
+        match message.body {
+            // Pre-vote requests and grants carry a future term that no node has entered, so do not adopt that
+            // term (thesis 9.6).
+            Body::PreVote { .. } | Body::PreVoteReply { granted: true } => {}
+
+            // Ignore a vote request, including its higher term, while the current leader is alive. This keeps
+            // removed or partitioned nodes from disrupting the cluster (thesis 4.2.3).
+            Body::Vote { transfer: false, .. } if self.is_leader_alive() => return false,
+
+            // Only a leader sends appends and heartbeats, so they also identify the new term's leader.
+            Body::Append { .. } | Body::Heartbeat { .. } => {
+                self.become_follower(message.term, Some(message.from));
             }
-            return false;
+            _ => self.become_follower(message.term, None),
         }
         true
+    }
+
+    /// Handles a message from an earlier term. A request gets a reply with the current term, or a stale
+    /// candidate or leader might never learn of that term (hazard 11).
+    fn reject_stale_term(&mut self, message: &Message) {
+        let from = message.from;
+        match message.body {
+            Body::PreVote { .. } => self.send(After::Nothing, from, Body::PreVoteReply { granted: false }),
+            Body::Vote { .. } => self.send(After::HardState, from, Body::VoteReply { granted: false }),
+            Body::Append { .. } | Body::Heartbeat { .. } => {
+                self.send(After::HardState, from, Body::HeartbeatReply { context: 0 });
+            }
+
+            // A response from an earlier term suggests that the election timeout is too short. Other stale
+            // messages are dropped.
+            Body::VoteReply { .. } | Body::HeartbeatReply { .. } => {
+                self.adaptive_timeout.record_late_response(self.now);
+            }
+            _ => {}
+        }
     }
 
     /// Dispatches a message of the current term, or a pre-vote message, to its handler.
     fn step_in_term(&mut self, message: Message) {
         let Message { from, term, body, .. } = message;
         match body {
+            // Any node responds to a candidate.
             Body::PreVote { last_index, last_term } => {
                 self.handle_pre_vote(from, term, last_index, last_term)
             }
             Body::Vote { last_index, last_term, transfer: _ } => {
                 self.handle_vote(from, last_index, last_term)
             }
+
+            // A candidate counts the responses.
             Body::PreVoteReply { granted } => self.handle_pre_vote_reply(from, term, granted),
             Body::VoteReply { granted } => self.handle_vote_reply(from, granted),
+
+            // A follower handles the leader's requests. A candidate that receives an append or a heartbeat
+            // has lost the election, and becomes a follower first (thesis 3.4).
             Body::Append { prev_index, prev_term, entries, commit } => {
                 self.follow(from);
-                self.handle_append(from, (prev_index, prev_term), entries, commit);
+                self.handle_append(from, prev_index, prev_term, entries, commit);
             }
             Body::Heartbeat { commit, context } => {
                 self.follow(from);
                 self.handle_heartbeat(from, commit, context);
             }
             Body::TimeoutNow { last_index } => self.handle_timeout_now(from, last_index),
+
+            // The leader handles the followers' responses.
             Body::AppendAccepted { match_index } | Body::SnapshotInstalled { match_index } => {
                 self.handle_accepted(from, match_index);
             }
             Body::AppendRejected { prev_index, hint_index, hint_term } => {
-                self.handle_rejected(from, prev_index, (hint_index, hint_term));
+                self.handle_rejected(from, prev_index, hint_index, hint_term);
             }
             Body::HeartbeatReply { context } => self.handle_heartbeat_reply(from, context),
         }
@@ -314,15 +377,19 @@ impl Raft {
 
     /// Reports that the log write identified by `token`, and all earlier writes, are durable.
     pub fn handle_persisted(&mut self, token: PersistToken) {
-        let Completed { stable, since, free } = self.pipeline.complete(token, self.now);
+        let Completed { stable, since, released } = self.pipeline.complete(token, self.now);
         if let Some(since) = since {
             self.adaptive_timeout.record_write(self.now, self.now - since);
         }
         if let Some(index) = stable {
             self.log.stable_to(index);
         }
+
         // Send the messages that were waiting for the completed log writes.
-        self.outbox.extend(free.into_iter().map(|message| (After::Nothing, message)));
+        self.outbox.extend(released.into_iter().map(|message| (After::Nothing, message)));
+
+        // A node counts toward a quorum only with durable state, so its own write may complete the quorum for
+        // an entry or an election (hazard 4).
         match self.role {
             RoleState::Leader(_) => self.maybe_commit(),
             RoleState::Candidate(_) => self.maybe_count_own_vote(),
@@ -356,6 +423,7 @@ impl Raft {
     /// all inputs since the previous call.
     pub fn take_ready(&mut self) -> Ready {
         self.prepare_leader_messages();
+
         let mut ready = Ready {
             apply: self.log.take_apply(self.config.max_apply_bytes),
             reads_confirmed: std::mem::take(&mut self.reads_confirmed),
@@ -367,19 +435,32 @@ impl Raft {
             anomalies: std::mem::take(&mut self.anomalies),
             ..Ready::default()
         };
-        let now = (self.role(), self.hard_state.term, self.leader);
-        ready.role_changed = std::mem::replace(&mut self.reported, now) != now;
 
-        let hard_state = std::mem::take(&mut self.hard_state_unsent).then_some(self.hard_state);
-        let snapshot = self.snapshot_unsent.take();
+        let current = (self.role(), self.hard_state.term, self.leader);
+        ready.role_changed = current != self.reported;
+        self.reported = current;
+
+        self.add_write_and_messages(&mut ready);
+        self.check();
+        ready
+    }
+
+    /// Adds the next log write and the queued messages to `ready`, such that no message leaves before the
+    /// state that it reports is durable (thesis 3.8, hazard 2).
+    fn add_write_and_messages(&mut self, ready: &mut Ready) {
+        // Everything that has changed since the previous `Ready` goes into one write.
+        let hard_state = std::mem::take(&mut self.hard_state_dirty).then_some(self.hard_state);
+        let snapshot = self.snapshot_to_persist.take();
         let entries = self.log.take_unsent();
+        let has_write = hard_state.is_some() || snapshot.is_some() || !entries.is_empty();
+
+        // Each message waits for this write, for an earlier write that is still in flight, or for nothing.
         let mut then_send = Vec::new();
-        let writes = hard_state.is_some() || snapshot.is_some() || !entries.is_empty();
         for (after, message) in self.outbox.drain(..) {
             let needs_this_write = match after {
                 After::Nothing => false,
                 After::HardState => hard_state.is_some(),
-                After::Log => writes,
+                After::Log => has_write,
             };
             if needs_this_write {
                 then_send.push(message);
@@ -389,28 +470,26 @@ impl Raft {
                 ready.send.push(message);
             }
         }
-        if writes {
+
+        if has_write {
             let range = entries.first().zip(entries.last()).map(|(first, last)| (first.index, last.index));
             let token = self.pipeline.begin(range, hard_state.is_some(), self.now);
             ready.persist = Some(Persist { token, hard_state, entries, snapshot, then_send });
         }
-        self.check();
-        ready
     }
 
     /// Returns a copy of this node's Raft state, for monitoring.
     pub fn status(&self) -> Status {
         let membership = Arc::clone(self.log.membership());
         let leader = self.leading();
-        let peers =
-            leader.into_iter().flat_map(|leader| &leader.peers).filter(|(_, peer)| peer.departing.is_none());
-        let peers = peers.map(|(&id, peer)| PeerStatus {
-            id,
-            matched: peer.matched,
-            next: peer.next,
-            state: peer.state(),
-            active: peer.active,
-        });
+        let peers = match leader {
+            Some(leader) => {
+                let members = leader.peers.iter().filter(|(_, peer)| peer.departing.is_none());
+                members.map(|(&id, peer)| peer.status(id)).collect()
+            }
+            None => Vec::new(),
+        };
+
         Status {
             id: self.config.id,
             role: self.role(),
@@ -422,7 +501,7 @@ impl Raft {
             last: self.log.last(),
             stable: self.log.stable(),
             first: self.log.first(),
-            peers: peers.collect(),
+            peers,
             is_joint: membership.is_joint(),
             membership,
             election_timeout_ticks: self.adaptive_timeout.ticks(),
@@ -439,8 +518,7 @@ impl Raft {
     /// not a member.
     pub fn peer_status(&self, id: NodeId) -> Option<PeerStatus> {
         let peer = self.leading()?.peers.get(&id).filter(|peer| peer.departing.is_none())?;
-        let (matched, next, state, active) = (peer.matched, peer.next, peer.state(), peer.active);
-        Some(PeerStatus { id, matched, next, state, active })
+        Some(peer.status(id))
     }
 
     /// Returns whether this node is the leader and has heard from the peer within about one election timeout.
@@ -557,12 +635,14 @@ impl Raft {
         self.outbox.push((after, message));
     }
 
-    /// Restarts the election timer with a new random timeout.
+    /// Restarts the election timer with a new random timeout. The randomness makes it likely that one node
+    /// campaigns alone, which prevents repeated split votes (thesis 3.4).
     pub(crate) fn reset_election_timer(&mut self) {
         self.elapsed = 0;
-        let base_ticks = self.adaptive_timeout.ticks();
+
         // Scale 64 random bits to an election timeout jitter in `0..base_ticks`. The golden script tests
         // depend on this exact mapping.
+        let base_ticks = self.adaptive_timeout.ticks();
         let jitter = (u128::from(self.random.next_u64()) * u128::from(base_ticks)) >> 64;
         self.timeout = base_ticks + jitter as u32;
     }
@@ -587,6 +667,7 @@ impl Raft {
             self.log.last_term(),
             self.hard_state.term
         );
+
         if let RoleState::Leader(leader) = &self.role {
             assert_eq!(self.leader, Some(self.config.id), "a leader that follows another");
             assert!(leader.term_start <= self.log.last(), "a leader without an entry of its term");

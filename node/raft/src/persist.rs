@@ -49,12 +49,13 @@ pub(crate) struct Completed {
     /// flight.
     pub(crate) since: Option<u64>,
     /// The messages that were waiting for the completed writes and can now be sent.
-    pub(crate) free: Vec<Message>,
+    pub(crate) released: Vec<Message>,
 }
 
 /// The queue of log writes in flight, oldest first.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pipeline {
+    /// The token of the newest write.
     issued: PersistToken,
     pending: VecDeque<Pending>,
     /// Outgoing messages that are held back, each with the token of the log write that it waits for.
@@ -78,29 +79,35 @@ impl Pipeline {
     /// after `from`.
     pub(crate) fn truncate(&mut self, from: Index) {
         for pending in &mut self.pending {
-            pending.entries = pending
-                .entries
-                .filter(|(first, _)| *first < from)
-                .map(|(first, last)| (first, last.min(from.prev())));
+            pending.entries = match pending.entries {
+                Some((first, last)) if first < from => Some((first, last.min(from.prev()))),
+                _ => None,
+            };
         }
     }
 
     /// Marks all log writes up to `token` as durable, and releases the messages that were waiting for them.
     pub(crate) fn complete(&mut self, token: PersistToken, now: u64) -> Completed {
         assert!(token <= self.issued, "completion of {token:?}, of which only {:?} was issued", self.issued);
-        let since = self.oldest_since();
+
+        // A completion also confirms all earlier writes. A repeated completion confirms none.
         let mut stable = None;
-        let mut any = false;
+        let mut since = None;
         while let Some(pending) = self.pending.pop_front_if(|pending| pending.token <= token) {
-            any = true;
+            since = since.or(Some(pending.since));
             stable = stable.max(pending.entries.map(|(_, last)| last));
         }
-        if any && let Some(next) = self.pending.front_mut() {
-            next.since = now; // time spent queued behind earlier writes does not count as a disk stall
+
+        // The time that the next write spent queued behind these does not count as a disk stall.
+        if since.is_some()
+            && let Some(next) = self.pending.front_mut()
+        {
+            next.since = now;
         }
-        let free = self.held.extract_if(.., |(waits_for, _)| *waits_for <= token);
-        let free = free.map(|(_, message)| message).collect();
-        Completed { stable, since: since.filter(|_| any), free }
+
+        let released = self.held.extract_if(.., |(waits_for, _)| *waits_for <= token);
+        let released = released.map(|(_, message)| message).collect();
+        Completed { stable, since, released }
     }
 
     /// Returns the log write in flight, if any, that a message must wait for, given the state (`after`) that
@@ -119,9 +126,10 @@ impl Pipeline {
         // Merging keeps at most one held message per type, peer and log write, so the number of writes in
         // flight bounds the number of held messages. Messages for different writes can interleave, so search
         // the whole list.
-        let mut same = self.held.iter_mut().filter(|(other, _)| *other == token);
-        if same.any(|(_, held)| try_merge(held, &message)) {
-            return;
+        for (waits_for, held) in &mut self.held {
+            if *waits_for == token && try_merge(held, &message) {
+                return;
+            }
         }
         self.held.push((token, message));
     }
@@ -135,9 +143,12 @@ impl Pipeline {
 /// Merges the message `newer` into `older` if possible, and returns whether it did. Duplicate messages merge,
 /// as do acknowledgements to the same leader in the same term, which keep the highest value.
 pub(crate) fn try_merge(older: &mut Message, newer: &Message) -> bool {
-    if (older.to, older.term) != (newer.to, newer.term) {
+    if older.to != newer.to || older.term != newer.term {
         return false;
     }
+
+    // Acknowledgements are cumulative, so the higher one implies the lower.
+
     match (&mut older.body, &newer.body) {
         (Body::AppendAccepted { match_index: old }, Body::AppendAccepted { match_index: new })
         | (Body::SnapshotInstalled { match_index: old }, Body::SnapshotInstalled { match_index: new }) => {
@@ -170,7 +181,7 @@ mod tests {
             pipeline.hold(entries, message(Body::AppendAccepted { match_index: Index(1) }));
         }
         assert_eq!(pipeline.held.len(), 2);
-        let free = pipeline.complete(hard_state, 0).free;
+        let free = pipeline.complete(hard_state, 0).released;
         assert_eq!(free, [message(Body::HeartbeatReply { context: 100 })]);
     }
 
@@ -204,7 +215,7 @@ mod tests {
             pipeline.hold(write, message(term, accepted(index)));
             pipeline.hold(write, message(term, Body::HeartbeatReply { context }));
         }
-        let free = pipeline.complete(write, 0).free;
+        let free = pipeline.complete(write, 0).released;
         let reply = |context| Body::HeartbeatReply { context };
         let expected = [(3, accepted(5)), (3, reply(2)), (4, accepted(9)), (4, reply(1))];
         assert_eq!(free, expected.map(|(term, body)| message(term, body)));
@@ -222,8 +233,8 @@ mod tests {
         let writes = [1, 2].map(|index| pipeline.begin(Some((Index(index), Index(index))), false, 0));
         pipeline.hold(writes[0], accepted(1));
         pipeline.hold(writes[1], accepted(2));
-        assert_eq!(pipeline.complete(writes[0], 0).free, [accepted(1)]);
-        assert_eq!(pipeline.complete(writes[1], 0).free, [accepted(2)]);
+        assert_eq!(pipeline.complete(writes[0], 0).released, [accepted(1)]);
+        assert_eq!(pipeline.complete(writes[1], 0).released, [accepted(2)]);
     }
 
     /// Disk stall time is measured from the disk's last progress. Issuing more writes does not reset the

@@ -14,8 +14,8 @@
 //!
 //! Invariant: `matched < next`.
 
-use crate::status::PeerState;
-use crate::types::Index;
+use crate::status::{PeerState, PeerStatus};
+use crate::types::{Index, NodeId};
 use std::collections::VecDeque;
 
 /// Flow control limits on the unacknowledged appends to one follower.
@@ -71,15 +71,13 @@ pub(crate) struct Progress {
 enum State {
     /// The leader is searching for the last entry at which the follower's log matches its own. `waiting` is
     /// true while a probe at `next - 1` is in flight.
-    Probe {
-        waiting: bool,
-    },
+    Probe { waiting: bool },
+    /// The logs match, and the leader sends appends without waiting for responses (pipelining,
+    /// thesis 10.2.2).
     Replicate,
     /// The follower is waiting for a snapshot. `sent` is the snapshot's index once the driver has sent the
     /// snapshot and the follower is installing it.
-    Snapshot {
-        sent: Option<Index>,
-    },
+    Snapshot { sent: Option<Index> },
 }
 
 /// The number of retry intervals to wait before probing a follower that was sent a snapshot. Installing a
@@ -133,14 +131,23 @@ impl Progress {
         }
     }
 
+    /// Returns the progress of the follower `id` as reported in the node's status.
+    pub(crate) fn status(&self, id: NodeId) -> PeerStatus {
+        PeerStatus { id, matched: self.matched, next: self.next, state: self.state(), active: self.active }
+    }
+
     /// Returns the kind of append that is due for the follower at tick `now`, given that the leader's log
     /// ends at `last`.
     pub(crate) fn sending(&self, last: Index, window: Window, now: u64) -> Sending {
-        let gathers = self.gathering_after.is_some_and(|(_, left_at)| left_at == now);
+        // Batching delays new entries only within the tick in which the previous append was sent.
+        let is_batching = self.gathering_after.is_some_and(|(_, sent_at)| sent_at == now);
+
         match self.state {
             State::Probe { waiting: false } if self.has_large_probe => Sending::Empty,
             State::Probe { waiting: false } => Sending::Entries,
-            State::Replicate if self.next <= last && !gathers && !self.is_full(window) => Sending::Entries,
+            State::Replicate if self.next <= last && !is_batching && !self.is_full(window) => {
+                Sending::Entries
+            }
             State::Replicate if self.empty_append_due => Sending::Empty,
             State::Probe { waiting: true } | State::Replicate | State::Snapshot { .. } => Sending::Nothing,
         }
@@ -159,8 +166,10 @@ impl Progress {
     /// Records that an append whose entries end at `last` was sent to the follower. For an empty append,
     /// `last` is `next - 1`.
     pub(crate) fn sent(&mut self, last: Index, bytes: usize, commit: Index, now: u64) {
+        // A follower commits no further than the end of the append that carries the commit index.
         self.commit_sent = self.commit_sent.max(commit.min(last));
         self.empty_append_due = false;
+
         match &mut self.state {
             State::Probe { waiting } => {
                 *waiting = true;
@@ -168,13 +177,17 @@ impl Progress {
                 self.moved_at = now;
             }
             State::Replicate if last >= self.next => {
+                // Sending more entries must not postpone the retry of those that are already in flight.
                 if self.inflight.is_empty() {
                     self.moved_at = now;
                 }
+
+                // Assume that the append arrives, so that the next one can follow it at once.
                 self.next = last.next();
                 self.inflight.push_back((last, bytes));
                 self.inflight_bytes += bytes;
             }
+            // An empty append takes no space in the window.
             State::Replicate => {}
             State::Snapshot { .. } => unreachable!("append to a peer that awaits a snapshot"),
         }
@@ -189,19 +202,23 @@ impl Progress {
     /// Records that the follower's log matches and is durable up to `index`. `compacted` is the leader's
     /// compaction point.
     pub(crate) fn accepted(&mut self, index: Index, compacted: Index, now: u64) {
+        // Acknowledgements can arrive out of order, so neither index moves backwards.
         if index > self.matched {
             self.matched = index;
             self.moved_at = now;
         }
         self.next = self.next.max(self.matched.next());
+
         match self.state {
             State::Probe { .. } => self.become_replicate(),
+            // The follower needs a snapshot until the leader's log has its next entry.
             State::Snapshot { .. } if self.matched >= compacted => {
                 self.become_replicate();
                 self.request_append();
             }
             State::Snapshot { .. } => {}
             State::Replicate => {
+                // One acknowledgement covers all earlier appends, and frees their space in the window.
                 while let Some((_, bytes)) = self.inflight.pop_front_if(|(last, _)| *last <= index) {
                     self.inflight_bytes -= bytes;
                 }
@@ -214,12 +231,14 @@ impl Progress {
     /// rejections are stale and must be ignored (hazard 7). Rejections at or below the match index are always
     /// stale, since those entries are durable on the follower.
     pub(crate) fn is_current_rejection(&self, prev_index: Index) -> bool {
-        prev_index > self.matched
-            && match self.state {
-                State::Probe { waiting } => waiting && prev_index == self.next.prev(),
-                State::Replicate => prev_index < self.next,
-                State::Snapshot { .. } => false,
-            }
+        if prev_index <= self.matched {
+            return false;
+        }
+        match self.state {
+            State::Probe { waiting } => waiting && prev_index == self.next.prev(),
+            State::Replicate => prev_index < self.next,
+            State::Snapshot { .. } => false,
+        }
     }
 
     /// Starts probing for the follower's last matching entry at `next`, or just after the match index if that
@@ -271,6 +290,8 @@ impl Progress {
     pub(crate) fn unreachable(&mut self) {
         if self.state == State::Replicate {
             self.become_probe(self.matched.next());
+            // No probe is in flight, but waiting for one defers the next append until the follower responds
+            // to a heartbeat.
             self.state = State::Probe { waiting: true };
         }
     }
@@ -278,7 +299,8 @@ impl Progress {
     /// Records a message from the follower, and returns the number of ticks since its previous message.
     pub(crate) fn heard(&mut self, now: u64) -> u64 {
         self.active = true;
-        now - self.heard_at.replace(now).unwrap_or(now)
+        let previous = self.heard_at.replace(now);
+        previous.map_or(0, |at| now - at)
     }
 
     /// Returns whether the follower has sent a message within the last `ticks` ticks. Quorum checks reset the
@@ -290,17 +312,24 @@ impl Progress {
     /// Schedules a retry if replication has made no progress for `retry_ticks`. The leader calls this when
     /// the follower responds to a heartbeat.
     pub(crate) fn retry_if_overdue(&mut self, now: u64, retry_ticks: u32) {
-        if now - self.moved_at < u64::from(retry_ticks) {
+        let retry_ticks = u64::from(retry_ticks);
+        let waited_ticks = now - self.moved_at;
+        if waited_ticks < retry_ticks {
             return;
         }
+
         match &mut self.state {
+            // The probe or its response may have been lost.
             State::Probe { waiting } => *waiting = false,
-            State::Snapshot { sent: Some(index) }
-                if now - self.moved_at >= u64::from(retry_ticks) * SNAPSHOT_RETRY_FACTOR =>
-            {
+
+            // The snapshot's acknowledgement may have been lost, so check whether the follower has its index.
+            State::Snapshot { sent: Some(index) } if waited_ticks >= retry_ticks * SNAPSHOT_RETRY_FACTOR => {
                 let next = index.next();
                 self.become_probe(next);
             }
+
+            // The follower accepts an empty append if it has all entries in flight, and otherwise rejects it,
+            // which starts a probe.
             State::Replicate if !self.inflight.is_empty() => {
                 self.empty_append_due = true;
                 self.moved_at = now;

@@ -33,18 +33,21 @@ pub fn majority_vote(voters: &BTreeSet<NodeId>, vote: impl Fn(NodeId) -> Option<
     if voters.is_empty() {
         return VoteResult::Won;
     }
-    let needed = majority_size(voters.len());
-    let (mut yes, mut outstanding) = (0, 0);
+
+    let mut granted = 0;
+    let mut outstanding = 0;
     for &voter in voters {
         match vote(voter) {
-            Some(true) => yes += 1,
+            Some(true) => granted += 1,
             Some(false) => {}
             None => outstanding += 1,
         }
     }
-    if yes >= needed {
+
+    let needed = majority_size(voters.len());
+    if granted >= needed {
         VoteResult::Won
-    } else if yes + outstanding >= needed {
+    } else if granted + outstanding >= needed {
         VoteResult::Pending
     } else {
         VoteResult::Lost
@@ -55,7 +58,10 @@ pub fn majority_vote(voters: &BTreeSet<NodeId>, vote: impl Fn(NodeId) -> Option<
 /// voter set, and lost once it is lost in either.
 pub fn joint_vote(membership: &Membership, vote: impl Fn(NodeId) -> Option<bool>) -> VoteResult {
     use VoteResult::{Lost, Pending, Won};
-    match (majority_vote(&membership.voters, &vote), majority_vote(&membership.outgoing, &vote)) {
+
+    let incoming = majority_vote(&membership.voters, &vote);
+    let outgoing = majority_vote(&membership.outgoing, &vote);
+    match (incoming, outgoing) {
         (Won, Won) => Won,
         (Lost, _) | (_, Lost) => Lost,
         _ => Pending,
@@ -80,21 +86,26 @@ pub fn majority_reached<T: Ord + Copy>(
         large.resize(count, None);
         &mut large[..]
     };
+
     for (slot, &voter) in values.iter_mut().zip(voters) {
         *slot = Some(reached(voter));
     }
     values.sort_unstable();
-    // With the voters' values sorted in ascending order, the value at position `count - majority` is the
-    // highest that a majority has reached.
-    values.get(count.checked_sub(majority_size(count))?).copied().flatten()
+
+    // In ascending order, the last `majority` values are all at least as high as the first of them. For five
+    // voters with the values 3, 4, 6, 7, 9, a majority has reached 6.
+    let position = count.checked_sub(majority_size(count))?;
+    values.get(position).copied().flatten()
 }
 
 /// Returns the highest value, such as a match index, that a quorum of `membership` has reached. During joint
 /// consensus, this is the lower of the two voter sets' results.
 pub fn joint_reached<T: Ord + Copy>(membership: &Membership, reached: impl Fn(NodeId) -> T) -> Option<T> {
-    match (majority_reached(&membership.voters, &reached), majority_reached(&membership.outgoing, &reached)) {
+    let incoming = majority_reached(&membership.voters, &reached);
+    let outgoing = majority_reached(&membership.outgoing, &reached);
+    match (incoming, outgoing) {
         (Some(incoming), Some(outgoing)) => Some(incoming.min(outgoing)),
-        (one, other) => one.or(other),
+        _ => incoming.or(outgoing),
     }
 }
 

@@ -3,6 +3,7 @@
 //! Archived entries are committed, so they are part of every later leader's log, and a late result is still
 //! correct.
 
+use crate::log::count_fitting;
 use crate::message::Body;
 use crate::node::Raft;
 use crate::persist::After;
@@ -28,30 +29,34 @@ impl Raft {
     /// them. `prev_term` is the term of the entry before them. If reading failed, pass no entries and call
     /// [`Raft::set_archived`].
     pub fn handle_entries_read(&mut self, to: NodeId, mut prev_term: Term, mut entries: &[Entry]) {
-        let (window, commit) = (self.window(), self.log.commit());
+        let window = self.window();
+        let commit = self.log.commit();
+
+        // Each iteration sends one append. It looks up the peer again, because `send` borrows the whole node.
         while let RoleState::Leader(leader) = &mut self.role
             && let Some(peer) = leader.peers.get_mut(&to)
         {
             peer.is_reading = false;
-            let sending = peer.sending(self.log.last(), window, self.now);
-            if sending == Sending::Nothing || entries.first().is_none_or(|first| first.index != peer.next) {
+
+            // Stop when the entries run out. They are also useless if the peer's next index has moved while
+            // the driver was reading.
+            if entries.first().is_none_or(|first| first.index != peer.next) {
                 return;
             }
-            let (mut count, mut bytes) = (0, 0);
-            for size in entries.iter().map(Entry::size_bytes) {
-                if sending == Sending::Empty || count > 0 && bytes + size > self.config.max_append_bytes {
-                    break;
-                }
-                (count, bytes) = (count + 1, bytes + size);
-            }
-            let (prev_index, (sent, rest)) = (peer.next.prev(), entries.split_at(count));
+            let (count, bytes) = match peer.sending(self.log.last(), window, self.now) {
+                Sending::Entries => count_fitting(entries.iter(), self.config.max_append_bytes),
+                Sending::Empty => (0, 0),
+                Sending::Nothing => return,
+            };
+
+            let (batch, rest) = entries.split_at(count);
+            let prev_index = peer.next.prev();
             peer.sent(Index(prev_index.0 + count as u64), bytes, commit, self.now);
-            self.send(
-                After::HardState,
-                to,
-                Body::Append { prev_index, prev_term, entries: sent.to_vec(), commit },
-            );
-            (prev_term, entries) = (sent.last().map_or(prev_term, |last| last.term), rest);
+            let append = Body::Append { prev_index, prev_term, entries: batch.to_vec(), commit };
+            self.send(After::HardState, to, append);
+
+            prev_term = batch.last().map_or(prev_term, |last| last.term);
+            entries = rest;
         }
     }
 }

@@ -27,9 +27,12 @@ impl Raft {
         match &self.role {
             RoleState::PreCandidate(candidacy) if candidacy.early => {
                 // A rival in a later term would reject this node's request.
-                term == self.hard_state.term.next()
-                    && (self.last_entry(), Reverse(self.config.id)) > (rivals_last, Reverse(rival))
+                let is_same_term = term == self.hard_state.term.next();
+                // The more up-to-date log goes first, and the lower ID breaks a tie.
+                let own_rank = (self.last_entry(), Reverse(self.config.id));
+                is_same_term && own_rank > (rivals_last, Reverse(rival))
             }
+            // This node has already won the pre-vote for the term that the rival wants.
             RoleState::Candidate(candidacy) if candidacy.early => term == self.hard_state.term,
             _ => false,
         }
@@ -47,8 +50,8 @@ impl Raft {
         }
     }
 
-    /// Repeats rejected requests at the heartbeat interval. A voter that may not campaign gives no sign when
-    /// it has noticed.
+    /// Repeats rejected pre-vote requests at the heartbeat interval. A voter that may not campaign sends
+    /// nothing when it notices the loss of the leader, so it must be polled.
     pub(super) fn repeat_rejected_pre_votes(&mut self) {
         let RoleState::PreCandidate(candidacy) = &self.role else { return };
         if !candidacy.early || !self.elapsed.is_multiple_of(self.config.heartbeat_ticks) {
@@ -68,6 +71,8 @@ impl Raft {
         let RoleState::Candidate(candidacy) = &self.role else { return false };
         let vote_of = |voter| candidacy.votes.get(&voter).copied();
         let is_connected = |voter| !self.disconnected.contains(&voter);
+
+        // A connected voter that has not responded could still vote for either side.
 
         let membership = self.log.membership();
         let may_win = has_quorum(membership, |voter| vote_of(voter).unwrap_or(is_connected(voter)));

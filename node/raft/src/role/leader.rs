@@ -19,6 +19,7 @@ use crate::ready::StepDownReason;
 use crate::role::RoleState;
 use crate::types::{Entry, EntryKind, Index, NodeId, Term};
 use bytes::Bytes;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// The volatile state of a leader, which lasts for one term.
@@ -48,6 +49,12 @@ impl Leader {
     /// Returns whether `bytes` more uncommitted bytes would exceed `max_bytes`. A single entry never does.
     pub(crate) fn would_exceed(&self, bytes: usize, max_bytes: usize) -> bool {
         self.uncommitted_bytes > 0 && self.uncommitted_bytes + bytes > max_bytes
+    }
+
+    /// Returns whether this leader is handing over to another node. It then accepts no proposals, so that
+    /// its successor's log can catch up (thesis 3.10).
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.transfer.is_some() || self.step_down_due
     }
 }
 
@@ -84,7 +91,12 @@ impl Raft {
             ticks_since_heartbeat: 0,
             ticks_since_quorum_check: 0,
         }));
+
+        // Assume that every follower's log matches, and let rejections correct that (thesis 3.5).
         self.update_peers(next, false);
+
+        // Entries of earlier terms commit only together with one of this term (thesis 3.6.2), and reads wait
+        // for that too (thesis 6.4). The no-op provides one without waiting for a client.
         self.append_as_leader(EntryKind::Noop, self.config.term_stamp.clone());
     }
 
@@ -93,10 +105,16 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else {
             unreachable!("{} appends as leader, being {:?}", self.config.id, self.role)
         };
-        let (term, index) = (self.hard_state.term, self.log.last().next());
+
+        let term = self.hard_state.term;
+        let index = self.log.last().next();
         let entry = Entry { index, term, kind, data };
         leader.uncommitted_bytes += entry.size_bytes();
-        if self.log.append(entry) {
+
+        let changes_membership = self.log.append(entry);
+        if changes_membership {
+            // A new peer starts as active, so that a quorum check does not fail before the peer could
+            // respond.
             self.membership_changed = true;
             self.update_peers(index, true);
         }
@@ -107,19 +125,22 @@ impl Raft {
     /// `next`. A removed peer stays tracked until it learns of its removal (see [`Progress::departing`]).
     fn update_peers(&mut self, next: Index, active: bool) {
         let RoleState::Leader(leader) = &mut self.role else { return };
-        let (me, at) = (self.config.id, self.log.membership_index());
+
         let members = self.log.membership().members();
-        for &id in members.iter().filter(|&&id| id != me) {
+        for &id in members.iter().filter(|&&id| id != self.config.id) {
             let peer = leader.peers.entry(id).or_insert_with(|| Progress::new(next, active, self.now));
             peer.departing = None;
         }
-        // Extension to basic Raft: mark removed peers as departing (tracked until they learn of their
-        // removal), and abort a leadership transfer whose target is no longer a voter.
+
+        // Extension to basic Raft: keep replicating to a removed peer until it learns of its removal.
+        let membership_index = self.log.membership_index();
         for (id, peer) in &mut leader.peers {
             if !members.contains(id) && peer.departing.is_none() {
-                peer.departing = Some(at);
+                peer.departing = Some(membership_index);
             }
         }
+
+        // Extension (leadership transfer): only a voter can take over.
         if leader.transfer.is_some_and(|transfer| !self.log.membership().is_voter(transfer.to)) {
             leader.transfer = None;
         }
@@ -128,13 +149,18 @@ impl Raft {
     /// Advances the leader's timers by one tick: disk stall detection, heartbeats, the transfer timeout and
     /// CheckQuorum.
     pub(crate) fn tick_leader(&mut self) {
+        // A leader with a stalled disk applies nothing, but its heartbeats would prevent an election
+        // (hazard 13). It transfers leadership, so that the followers need not wait for an election timeout.
         let step_down_timeout = self.step_down_timeout();
         if self.is_disk_stalled_for(step_down_timeout) {
             self.stepped_down = Some(StepDownReason::DiskStalled);
-            // Transfer leadership, so that the followers need not wait for an election timeout.
-            return self.step_down_to_successor();
+            self.step_down_to_successor();
+            return;
         }
+
         let RoleState::Leader(leader) = &mut self.role else { return };
+        let election_timeout = self.adaptive_timeout.ticks();
+
         leader.ticks_since_heartbeat += 1;
         if leader.ticks_since_heartbeat >= self.config.heartbeat_ticks {
             leader.ticks_since_heartbeat = 0;
@@ -143,27 +169,46 @@ impl Raft {
                 transfer.timeout_now_sent = false;
             }
         }
+
+        // A transfer blocks proposals, so abort it if the target has not taken over in time (thesis 3.10).
         if let Some(transfer) = &mut leader.transfer {
             transfer.ticks += 1;
-            if transfer.ticks >= self.adaptive_timeout.ticks() {
+            if transfer.ticks >= election_timeout {
                 leader.transfer = None;
             }
         }
+
         leader.ticks_since_quorum_check += 1;
-        let mut heard = true;
-        if leader.ticks_since_quorum_check >= self.adaptive_timeout.ticks() {
+        if leader.ticks_since_quorum_check >= election_timeout {
             leader.ticks_since_quorum_check = 0;
-            let (me, peers) = (self.config.id, &leader.peers);
-            let responded = |peer: &Progress| peer.active || peer.heard_within(step_down_timeout, self.now);
-            heard = has_quorum(self.log.membership(), |id| id == me || peers.get(&id).is_some_and(responded));
-            // Stop tracking a peer whose removal has committed and that no longer responds.
-            let commit = self.log.commit();
-            leader
-                .peers
-                .retain(|_, peer| peer.active || peer.departing.is_none_or(|removed_at| removed_at > commit));
-            leader.peers.values_mut().for_each(|peer| peer.active = false);
+            self.check_quorum(step_down_timeout);
         }
-        if !heard {
+    }
+
+    /// Steps down unless a quorum has responded since the last check, or within `step_down_timeout` ticks
+    /// (CheckQuorum). A leader that is cut off cannot commit, and would keep its clients waiting (thesis
+    /// 6.2).
+    fn check_quorum(&mut self, step_down_timeout: u32) {
+        let RoleState::Leader(leader) = &mut self.role else { return };
+
+        let has_responded = |peer: &Progress| peer.active || peer.heard_within(step_down_timeout, self.now);
+        let is_quorum_active = has_quorum(self.log.membership(), |id| {
+            id == self.config.id || leader.peers.get(&id).is_some_and(has_responded)
+        });
+
+        // Stop tracking a peer whose removal has committed and that no longer responds.
+        let commit = self.log.commit();
+        leader.peers.retain(|_, peer| {
+            let is_removed = peer.departing.is_some_and(|removed_at| removed_at <= commit);
+            peer.active || !is_removed
+        });
+
+        // Each peer must respond again to count in the next check.
+        for peer in leader.peers.values_mut() {
+            peer.active = false;
+        }
+
+        if !is_quorum_active {
             self.stepped_down = Some(StepDownReason::QuorumSilent);
             self.adaptive_timeout.record_give_up();
             self.become_follower(self.hard_state.term, None);
@@ -187,23 +232,35 @@ impl Raft {
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         assert!(index <= self.log.last(), "{from} holds {index}, beyond this leader's {}", self.log.last());
         self.adaptive_timeout.record_silence(self.now, peer.heard(self.now));
+
+        // Extension (archived entries): a follower needs no snapshot if the driver can read its next entry,
+        // so the log counts as compacted only up to that follower's index.
         let compacted = if leader.archived.contains(&index.next()) { index } else { self.log.compacted() };
         peer.accepted(index, compacted, self.now);
         self.maybe_commit();
     }
 
-    /// Handles a rejected append by moving the follower's next index back to where the logs may match.
-    pub(crate) fn handle_rejected(&mut self, from: NodeId, prev_index: Index, hint: (Index, Term)) {
+    /// Handles a rejected append by moving the follower's next index back to where the logs may match
+    /// (thesis 3.5).
+    pub(crate) fn handle_rejected(
+        &mut self,
+        from: NodeId,
+        prev_index: Index,
+        hint_index: Index,
+        hint_term: Term,
+    ) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         self.adaptive_timeout.record_silence(self.now, peer.heard(self.now));
-        if peer.is_current_rejection(prev_index) {
-            // The follower's entries up to `hint_index` have terms of at most `hint_term`, so skip local
-            // entries with higher terms.
-            let (hint_index, hint_term) = hint;
-            let candidate = self.log.last_with_term_at_most(hint_index.min(prev_index.prev()), hint_term);
-            peer.become_probe(candidate.next());
+        if !peer.is_current_rejection(prev_index) {
+            return;
         }
+
+        // The logs differ at `prev_index`, so any match is before it. The follower's entries up to
+        // `hint_index` have terms of at most `hint_term`, so skip local entries with higher terms too.
+        let upper_bound = hint_index.min(prev_index.prev());
+        let possible_match = self.log.last_with_term_at_most(upper_bound, hint_term);
+        peer.become_probe(possible_match.next());
     }
 
     /// Handles a heartbeat response, which shows that the follower is alive and may confirm ReadIndex reads.
@@ -213,8 +270,13 @@ impl Raft {
         };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         self.adaptive_timeout.record_silence(self.now, peer.heard(self.now));
+
+        // The follower is reachable, so this is the time to repeat an append that may have been lost.
         peer.retry_if_overdue(self.now, self.config.heartbeat_ticks);
-        if context > peer.context && context <= leader.reads.context() {
+
+        // A reply counts only for a round that has begun, so that it cannot confirm later reads (hazard 30).
+        let round_has_begun = context <= leader.reads.context();
+        if context > peer.context && round_has_begun {
             peer.context = context;
             self.confirm_reads();
         }
@@ -226,9 +288,10 @@ impl Raft {
         if !leader.reads.has_rounds() {
             return;
         }
-        let (me, peers) = (self.config.id, &leader.peers);
+
+        // The leader itself acknowledges every round.
         let acknowledged = joint_reached(self.log.membership(), |id| {
-            if id == me { u64::MAX } else { peers.get(&id).map_or(0, |peer| peer.context) }
+            if id == self.config.id { u64::MAX } else { leader.peers.get(&id).map_or(0, |peer| peer.context) }
         });
         leader.reads.confirm(acknowledged.unwrap_or(0), &mut self.reads_confirmed);
     }
@@ -237,21 +300,38 @@ impl Raft {
     /// the current term.
     pub(crate) fn maybe_commit(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
-        let (me, peers, stable) = (self.config.id, &leader.peers, self.log.stable());
-        let held = joint_reached(self.log.membership(), |id| {
-            if id == me { stable } else { peers.get(&id).map_or(Index::ZERO, |peer| peer.matched) }
-        });
-        let Some(held) = held else { return };
-        let before = self.log.commit();
-        if held < leader.term_start || !self.log.commit_to(held) {
+
+        // The leader writes an entry in parallel with sending it, so its own match index is the end of its
+        // durable log (thesis 10.2.1, hazard 4).
+        let own_match = self.log.stable();
+        let match_index = |id: NodeId| {
+            if id == self.config.id {
+                own_match
+            } else {
+                leader.peers.get(&id).map_or(Index::ZERO, |peer| peer.matched)
+            }
+        };
+        let Some(quorum_index) = joint_reached(self.log.membership(), match_index) else { return };
+
+        // An entry of an earlier term can still be overwritten although a quorum has it, so it commits only
+        // together with an entry of this term (thesis 3.6.2, hazard 1).
+        if quorum_index < leader.term_start {
+            return;
+        }
+        let old_commit = self.log.commit();
+        if !self.log.commit_to(quorum_index) {
             return;
         }
         let commit = self.log.commit();
-        let mut index = before.max(leader.term_start.prev()).next();
+
+        // Make space for new proposals. Only the entries of this term were counted.
+        let mut index = old_commit.next().max(leader.term_start);
         while index <= commit {
             leader.uncommitted_bytes -= self.log.get(index).map_or(0, Entry::size_bytes);
             index = index.next();
         }
+
+        // Reads may be waiting for the first commit of this term, and a membership change for its own.
         leader.reads.release_early(commit);
         self.handle_membership_committed();
     }
@@ -262,6 +342,9 @@ impl Raft {
         if self.log.membership_index() > self.log.commit() {
             return;
         }
+
+        // Once the joint membership has committed, the old voters cannot decide anything without the new
+        // ones, so it is safe to drop them (thesis 4.3, hazard 16).
         let membership = self.log.membership();
         if membership.is_joint() {
             if membership.auto_leave
@@ -271,6 +354,8 @@ impl Raft {
             }
             return;
         }
+
+        // A leader that is removed or demoted leads until that change has committed (thesis 4.2.2).
         let removed = !membership.is_voter(self.config.id);
         if let RoleState::Leader(leader) = &mut self.role {
             leader.step_down_due |= removed;
@@ -292,7 +377,10 @@ impl Raft {
     /// Steps down and tells the most up-to-date voter to start an election. If that voter is down, the others
     /// elect a leader after their election timeouts.
     pub(crate) fn step_down_to_successor(&mut self) {
-        if let Some(to) = self.best_successor().or_else(|| self.furthest_voter(|_| true)) {
+        let successor = self.best_successor().or_else(|| self.furthest_voter(|_| true));
+        if let Some(to) = successor {
+            // This leader sends no more entries, so the successor is required to have only the committed
+            // ones.
             self.send(After::HardState, to, Body::TimeoutNow { last_index: self.log.commit() });
         }
         self.become_follower(self.hard_state.term, None);
@@ -309,10 +397,12 @@ impl Raft {
         self.furthest_voter(|peer| self.is_responsive(peer))
     }
 
-    fn furthest_voter(&self, which: impl Fn(&Progress) -> bool) -> Option<NodeId> {
+    /// Returns the eligible voter with the highest match index, and then the lowest ID.
+    fn furthest_voter(&self, is_eligible: impl Fn(&Progress) -> bool) -> Option<NodeId> {
         let leader = self.leading()?;
-        let voters =
-            leader.peers.iter().filter(|(id, peer)| which(peer) && self.log.membership().is_voter(**id));
-        voters.max_by_key(|(id, peer)| (peer.matched, std::cmp::Reverse(**id))).map(|(&id, _)| id)
+        let membership = self.log.membership();
+        let voters = leader.peers.iter().filter(|(id, peer)| is_eligible(peer) && membership.is_voter(**id));
+        let (&furthest, _) = voters.max_by_key(|(id, peer)| (peer.matched, Reverse(**id)))?;
+        Some(furthest)
     }
 }

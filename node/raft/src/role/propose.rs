@@ -34,6 +34,7 @@ impl Raft {
         self.leading().is_some_and(|leader| leader.would_exceed(bytes, self.config.max_uncommitted_bytes))
     }
 
+    /// Appends an entry, unless that would take the uncommitted entries beyond `max_bytes`.
     fn propose_within(
         &mut self,
         kind: EntryKind,
@@ -41,7 +42,7 @@ impl Raft {
         max_bytes: usize,
     ) -> Result<(Term, Index), ProposeError> {
         let leader = self.leading().ok_or(ProposeError::NotLeader { leader: self.leader })?;
-        if leader.transfer.is_some() || leader.step_down_due {
+        if leader.is_handing_over() {
             return Err(ProposeError::Transferring);
         }
         if leader.would_exceed(data.len(), max_bytes) {
@@ -59,15 +60,18 @@ impl Raft {
         context: Bytes,
     ) -> Result<(Term, Index), MembershipError> {
         let leader = self.leading().ok_or(MembershipError::NotLeader { leader: self.leader })?;
-        if leader.transfer.is_some() || leader.step_down_due {
+        if leader.is_handing_over() {
             return Err(MembershipError::Transferring);
         }
-        let membership = self.log.membership();
-        let settled = self.log.membership_index() <= self.log.commit() && !membership.is_joint();
-        if !settled || !self.has_committed_in_term(leader) {
+
+        // Only consecutive memberships are sure to have overlapping quorums, so changes happen one at a time
+        // (thesis 4.1). An earlier leader may have left an uncommitted change on another node. Committing an
+        // entry of this term ensures that such a change can never win (hazard 14).
+        if self.is_changing_membership() || !self.has_committed_in_term(leader) {
             return Err(MembershipError::Busy);
         }
-        let next = membership.change(changes, context)?;
+
+        let next = self.log.membership().change(changes, context)?;
         Ok(self.append_as_leader(EntryKind::Membership, next.encode()))
     }
 
@@ -78,6 +82,9 @@ impl Raft {
         if leader.reads.waiting() >= self.config.max_pending_reads {
             return Err(ReadError::Overloaded);
         }
+
+        // The commit index becomes the read index. A new leader's may be too low, so the read then waits for
+        // the first commit of this term (hazard 29).
         let commit = self.has_committed_in_term(leader).then_some(self.log.commit());
         if let RoleState::Leader(leader) = &mut self.role {
             leader.reads.push(id, commit);
@@ -102,32 +109,38 @@ impl Raft {
     /// [`Raft::read`].
     pub fn read_for_follower(&mut self, id: ReadId, peer: NodeId, term: Term) -> Result<(), ReadError> {
         let is_either = |voter| voter == self.config.id || voter == peer;
-        if term == self.term()
+        let is_confirmed = term == self.term()
             && self.leading().is_some_and(|leader| self.has_committed_in_term(leader))
-            && has_quorum(self.log.membership(), is_either)
-        {
-            self.reads_confirmed.push(ReadConfirmed { id, index: self.log.commit() });
-            if let RoleState::Leader(leader) = &mut self.role
-                && let Some(peer) = leader.peers.get_mut(&peer)
-            {
-                peer.has_waiting_reads = true;
-            }
-            return Ok(());
+            && has_quorum(self.log.membership(), is_either);
+        if !is_confirmed {
+            return self.read(id);
         }
-        self.read(id)
+
+        self.reads_confirmed.push(ReadConfirmed { id, index: self.log.commit() });
+
+        // The follower cannot serve the read until it knows that the read index is committed.
+        if let RoleState::Leader(leader) = &mut self.role
+            && let Some(peer) = leader.peers.get_mut(&peer)
+        {
+            peer.has_waiting_reads = true;
+        }
+        Ok(())
     }
 
     /// Starts a leadership transfer to `to`, or to the most up-to-date responsive voter, and returns the
     /// target. Proposals are rejected until the target takes over, or until the transfer is aborted after one
-    /// election timeout.
+    /// election timeout (thesis 3.10).
     pub fn transfer_leadership(&mut self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         let leader = self.leading().ok_or(TransferError::NotLeader { leader: self.leader })?;
+
+        // A repeated request succeeds, but does not restart the transfer's timeout.
         if let Some(Transfer { to: target, .. }) = leader.transfer {
             return match to {
                 Some(other) if other != target => Err(TransferError::InProgress { to: target }),
                 _ => Ok(target),
             };
         }
+
         let target = match to {
             Some(to) if to == self.config.id || !self.log.membership().is_voter(to) => {
                 return Err(TransferError::NotAVoter { to });
@@ -135,6 +148,8 @@ impl Raft {
             Some(to) => to,
             None => self.best_successor().ok_or(TransferError::NoTarget)?,
         };
+
+        // `maybe_send_timeout_now` completes the transfer once the target's log has caught up.
         if let RoleState::Leader(leader) = &mut self.role {
             leader.transfer = Some(Transfer::new(target));
         }

@@ -34,68 +34,111 @@ impl Raft {
     /// Queues all appends, heartbeats and leadership transfer messages that are due. Does nothing unless this
     /// node is the leader.
     pub(crate) fn prepare_leader_messages(&mut self) {
-        let (config, window) = (&self.config, self.window());
-        let (max_append_bytes, gathers) = (config.max_append_bytes, config.gather_appends);
         let RoleState::Leader(leader) = &mut self.role else { return };
+        let step_down_due = leader.step_down_due;
 
-        let new_round = leader.reads.begin_round();
+        // The reads that have arrived since the previous `Ready` share one round of heartbeats.
+        let is_new_round = leader.reads.begin_round();
+        self.send_appends_and_heartbeats(is_new_round);
+
+        // Extensions to basic Raft.
+        self.forget_departed_peers();
+        self.maybe_send_timeout_now();
+
+        // A single voter is its own quorum, so its reads are confirmed without any heartbeat response.
+        if is_new_round {
+            self.confirm_reads();
+        }
+
+        // A removed leader steps down last, after its messages have announced that the removal has committed.
+        if step_down_due {
+            self.step_down_to_successor();
+        }
+    }
+
+    /// Sends each peer the entries that it lacks, as far as flow control allows, and a heartbeat if it needs
+    /// one. `is_new_round` is true if a ReadIndex round has just begun.
+    fn send_appends_and_heartbeats(&mut self, is_new_round: bool) {
+        let window = self.window();
+        let max_bytes = self.config.max_append_bytes;
+        let commit = self.log.commit();
+
+        let RoleState::Leader(leader) = &mut self.role else { return };
         let heartbeat_due = std::mem::take(&mut leader.heartbeat_due);
-        let (context, commit) = (leader.reads.context(), self.log.commit());
+        let context = leader.reads.context();
+
         let mut messages: Vec<(NodeId, Body)> = Vec::new();
         for (&id, peer) in &mut leader.peers {
-            if needs_compacted(peer, &self.log, window, self.now) {
-                if leader.archived.contains(&peer.next) {
-                    if !std::mem::replace(&mut peer.is_reading, true) {
-                        self.entries_wanted.push((id, peer.next));
-                    }
-                } else if peer.active {
-                    // Request a snapshot only for a responsive peer, because a transfer to a silent peer
-                    // would fail.
-                    peer.become_snapshot();
-                    self.snapshots_wanted.push(id);
-                }
-            } else {
-                while let Some(body) = next_append(peer, &self.log, window, max_append_bytes, self.now) {
-                    messages.push((id, body));
-                    if gathers && peer.next > self.log.last() {
-                        // Extension to basic Raft: batch new entries while an append to the peer is
-                        // unacknowledged.
+            // The peer's next entries come from the log, from the driver's archive, or as a snapshot.
+            if !needs_compacted(peer, &self.log, window, self.now) {
+                while let Some(append) = next_append(peer, &self.log, window, max_bytes, self.now) {
+                    messages.push((id, append));
+                    // Extension to basic Raft: once the peer has been sent the whole log, batch new entries
+                    // while that append is unacknowledged.
+                    if self.config.gather_appends && peer.next > self.log.last() {
                         peer.gather(self.now);
                     }
                 }
+            } else if leader.archived.contains(&peer.next) {
+                if !peer.is_reading {
+                    peer.is_reading = true;
+                    self.entries_wanted.push((id, peer.next));
+                }
+            } else if peer.active {
+                // Request a snapshot only for a responsive peer, because a transfer to a silent peer would
+                // fail.
+                peer.become_snapshot();
+                self.snapshots_wanted.push(id);
             }
-            let verified = commit.min(peer.matched);
-            let needs_read_heartbeat = new_round && self.log.membership().is_voter(id);
-            let cannot_wait = std::mem::take(&mut peer.has_waiting_reads) || peer.is_idle();
-            if heartbeat_due || needs_read_heartbeat || (cannot_wait && peer.commit_sent < verified) {
-                peer.commit_sent = peer.commit_sent.max(verified);
-                messages.push((id, Body::Heartbeat { commit: verified, context }));
-            }
-        }
-        // Extension to basic Raft: stop tracking a removed peer once it has the entry that removes it and has
-        // been told that the entry is committed.
-        leader
-            .peers
-            .retain(|_, peer| peer.departing.is_none_or(|at| at > peer.matched || at > peer.commit_sent));
 
-        // Extension (leadership transfer): send `TimeoutNow` once the target's log has caught up.
-        if let Some(transfer) = &mut leader.transfer
-            && !transfer.timeout_now_sent
-            && leader.peers.get(&transfer.to).is_some_and(|peer| peer.matched == self.log.last())
-        {
-            transfer.timeout_now_sent = true;
-            messages.push((transfer.to, Body::TimeoutNow { last_index: self.log.last() }));
+            // A heartbeat has no consistency check, so its commit index must not exceed what the peer is
+            // known to have (hazard 6).
+            let peer_commit = commit.min(peer.matched);
+
+            // Besides the periodic heartbeats, voters get one to confirm reads. A peer also gets one for a
+            // new commit index, if it has reads waiting or no append may follow soon.
+            let confirms_reads = is_new_round && self.log.membership().is_voter(id);
+            let cannot_wait = std::mem::take(&mut peer.has_waiting_reads) || peer.is_idle();
+            let announces_commit = cannot_wait && peer.commit_sent < peer_commit;
+            if heartbeat_due || confirms_reads || announces_commit {
+                peer.commit_sent = peer.commit_sent.max(peer_commit);
+                messages.push((id, Body::Heartbeat { commit: peer_commit, context }));
+            }
         }
-        let step_down_due = leader.step_down_due;
+
+        // The messages do not wait for the log, so the leader's own write runs in parallel with the
+        // followers' (thesis 10.2.1).
         for (to, body) in messages {
             self.send(After::HardState, to, body);
         }
-        if new_round {
-            // A single voter is its own quorum, so its reads are confirmed without any heartbeat response.
-            self.confirm_reads();
+    }
+
+    /// Stops tracking each removed peer that has the entry that removes it, and has been told that the entry
+    /// is committed.
+    fn forget_departed_peers(&mut self) {
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        leader.peers.retain(|_, peer| {
+            let knows_of_removal =
+                peer.departing.is_some_and(|at| at <= peer.matched && at <= peer.commit_sent);
+            !knows_of_removal
+        });
+    }
+
+    /// Tells the target of a leadership transfer to start an election, once its log has caught up
+    /// (thesis 3.10).
+    fn maybe_send_timeout_now(&mut self) {
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        let Some(transfer) = &mut leader.transfer else { return };
+        if transfer.timeout_now_sent {
+            return;
         }
-        if step_down_due {
-            self.step_down_to_successor();
+
+        let to = transfer.to;
+        let last_index = self.log.last();
+        let has_caught_up = leader.peers.get(&to).is_some_and(|peer| peer.matched == last_index);
+        if has_caught_up {
+            transfer.timeout_now_sent = true;
+            self.send(After::HardState, to, Body::TimeoutNow { last_index });
         }
     }
 
@@ -113,6 +156,7 @@ impl Raft {
         leader.peers.values_mut().filter(|peer| peer.is_idle()).for_each(Progress::request_append);
     }
 
+    /// Returns the flow control limits for each peer.
     pub(super) fn window(&self) -> Window {
         Window { max_messages: self.config.max_inflight_appends, max_bytes: self.config.max_inflight_bytes }
     }
@@ -143,12 +187,15 @@ fn next_append(peer: &mut Progress, log: &Log, window: Window, max_bytes: usize,
     if sending == Sending::Nothing {
         return None;
     }
+
+    // The follower checks that it has the entry before the new ones (thesis 3.5).
     let prev_index = peer.next.prev();
     let prev_term = log.term_at(prev_index)?;
     let (entries, bytes) = match sending {
         Sending::Entries => log.entries_from(peer.next, max_bytes),
         Sending::Empty | Sending::Nothing => (Vec::new(), 0),
     };
+
     let last = Index(prev_index.0 + entries.len() as u64);
     peer.sent(last, bytes, log.commit(), now);
     Some(Body::Append { prev_index, prev_term, entries, commit: log.commit() })
