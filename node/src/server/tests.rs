@@ -1,6 +1,6 @@
 //! Tests that run a complete node in the test process.
 
-use super::{Arrival, Event, Listeners, identity, lock_and_become_member, removal, serve, start, stop};
+use super::{Arrival, Event, Listeners, become_member, identity, lock_data, removal, serve, start, stop};
 use crate::config::{Config, Settings};
 use crate::membership::bootstrap::{ControlRequest, ControlResponse};
 use balsa_peer::{Inbound, Inbox, InvalidFrame, PeerConfig, serve_peers};
@@ -63,16 +63,17 @@ async fn config_with_peer(other: &RejectingMember) -> (Config, tempfile::TempDir
 async fn a_node_that_is_removed_before_it_has_published_a_status_remembers_its_peers() {
     let (config, _data) = config_with_peer(&RejectingMember::default()).await;
     let (mut listeners, mut queues) = Listeners::open(&config, None).await.unwrap();
-    let local = lock_and_become_member(&config, &listeners, &mut queues.control).await.unwrap();
+    let data = lock_data(&config, &listeners).await.unwrap();
+    let local = become_member(&config, &data, &listeners, &mut queues.control).await.unwrap();
 
     // The removal is the engine's first input, and its status goes where no handle reads it.
     assert!(listeners.inputs.send(Arrival::Event(Event::ToldRemoved { by: NodeId(1) })).await.is_ok());
     listeners.status = Arc::default();
-    let mut node = start(&config, &mut listeners, queues, &local).await.unwrap();
-    removal::returned(&config, &local.folder, &local.settings, &mut node.removed).await.unwrap();
+    let mut node = start(&config, &mut listeners, queues, &data, &local).await.unwrap();
+    removal::returned(&config, &data.folder, &data.settings, &mut node.removed).await.unwrap();
 
-    let recorded = identity::load(&local.folder).unwrap().unwrap();
-    assert_eq!(recorded.members, [(1, local.settings.initial_peers[&1].clone())]);
+    let recorded = identity::load(&data.folder).unwrap().unwrap();
+    assert_eq!(recorded.members, [(1, data.settings.initial_peers[&1].clone())]);
     stop(&config, listeners, node, true).await;
 }
 
