@@ -81,4 +81,18 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn no_other_index_is_kept() {
+        let digests = digests(1..=13);
+        assert_eq!(Vec::from_iter(digests.iter()), [(Index(13), 130), (Index(12), 120), (Index(8), 80)]);
+        assert_eq!([12, 11].map(|index| digests.at(Index(index))), [Some(120), None]);
+    }
+
+    #[test]
+    fn members_are_compared_at_their_newest_shared_index() {
+        for (last, shared) in [(13, Some(13)), (14, Some(12)), (9, Some(8)), (16, None)] {
+            assert_eq!(digests(1..=13).newest_shared(&digests(1..=last)), shared.map(Index), "{last}");
+        }
+    }
 }

@@ -106,6 +106,54 @@ mod tests {
         history
     }
 
+    fn range(term: u64, first: u64, last: u64) -> TermRange {
+        TermRange { term, first, last, stamp: None }
+    }
+
+    #[test]
+    fn an_index_in_two_terms_or_a_term_with_two_leaders_is_a_contradiction() {
+        let stamped = |stamp| TermRange { stamp: Some(stamp), ..range(2, 1, 60) };
+        for (one, other, contradicts) in [
+            (vec![range(2, 1, 60)], vec![range(3, 61, 90)], false),
+            (vec![range(2, 1, 60)], vec![range(3, 60, 90)], true),
+            (vec![range(2, 1, 60)], vec![range(2, 1, 40), range(3, 41, 90)], true),
+            (vec![range(2, 1, 60), range(3, 70, 90)], vec![range(3, 50, 90)], true),
+            (vec![stamped(7)], vec![stamped(7)], false),
+            (vec![stamped(7)], vec![range(2, 1, 60)], false),
+            (vec![stamped(7)], vec![stamped(8)], true),
+        ] {
+            let one = CommitHistory { ranges: one };
+            let other = CommitHistory { ranges: other };
+            assert_eq!(one.contradicts(&other), contradicts, "{one:?}, {other:?}");
+            assert_eq!(other.contradicts(&one), contradicts, "{other:?}, {one:?}");
+        }
+    }
+
+    #[test]
+    fn a_history_never_moves_back() {
+        for (term, index) in [(2, 4), (3, 5), (1, 6)] {
+            let mut history = CommitHistory { ranges: vec![range(2, 1, 5)] };
+            history.add_snapshot(EntryId { term: Term(term), index: Index(index) });
+            assert_eq!(history.ranges, [range(2, 1, 5)]);
+        }
+    }
+
+    #[test]
+    fn only_the_newest_terms_are_kept() {
+        let mut log = Vec::new();
+        extend(&mut log, &[2; TERMS_MAX + 1], 7);
+        let history = history(&log);
+        assert_eq!(history.ranges.len(), TERMS_MAX);
+        assert_eq!(history.ranges[0], TermRange { stamp: Some(7), ..range(2, 3, 4) });
+    }
+
+    #[test]
+    fn the_data_of_a_command_is_no_stamp() {
+        let mut log = Vec::new();
+        extend(&mut log, &[2], 7);
+        assert_eq!(history(&log[1..]).ranges, [range(1, 2, 2)]);
+    }
+
     proptest! {
         #[test]
         fn parts_of_one_log_never_contradict_each_other(

@@ -134,6 +134,7 @@ mod tests {
     use super::super::history::TERMS_MAX;
     use super::*;
     use balsa_log::SimDisk;
+    use balsa_log::files::sim::{Fault, OpKind};
     use balsa_raft::{Entry, EntryKind, Index, Term};
 
     const IDENTITY: LogIdentity = LogIdentity { cluster: 1, node: 2 };
@@ -164,5 +165,52 @@ mod tests {
         assert_eq!(read(IDENTITY), Some(largest(2)));
         disk.edit(&folder.path.join(MARK_FILE), b"short");
         assert_eq!(read(IDENTITY), None);
+    }
+
+    fn data_dir(disk: &SimDisk) -> DiskDir {
+        let dir = DiskDir { disk: disk.shared(), path: "/data".into() };
+        dir.disk.create_dir_all(&dir.path).unwrap();
+        dir
+    }
+
+    fn of_term(term: u64) -> Mark {
+        Mark { term, ..Mark::default() }
+    }
+
+    fn fail(disk: &SimDisk, kind: OpKind) {
+        disk.set_hook(
+            move |op| if op.kind == kind { Fault::Fail(io::ErrorKind::Other) } else { Fault::None },
+        );
+    }
+
+    #[test]
+    fn a_mark_is_not_written_until_its_file_and_directory_are_synced() {
+        for kind in [OpKind::SyncDir, OpKind::Sync] {
+            let disk = SimDisk::new();
+            let (mut file, _) = MarkFile::open(&data_dir(&disk), IDENTITY);
+            if kind == OpKind::Sync {
+                file.write(of_term(1)).unwrap();
+            }
+            fail(&disk, kind);
+            assert!(file.write(of_term(2)).is_err());
+            disk.clear_faults();
+            file.write(of_term(2)).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_retry_spares_the_previous_mark_and_a_block_needs_its_checksum() {
+        let disk = SimDisk::new();
+        let dir = data_dir(&disk);
+        let (mut file, _) = MarkFile::open(&dir, IDENTITY);
+        file.write(of_term(1)).unwrap();
+        fail(&disk, OpKind::Write);
+        assert!(file.write(of_term(2)).is_err());
+        disk.clear_faults();
+        file.write(of_term(3)).unwrap();
+
+        // The last byte of the second block is padding, so only the checksum shows this damage.
+        disk.flip_bit(&dir.path.join(MARK_FILE), 2 * BLOCK_BYTES as u64 - 1, 0);
+        assert_eq!(MarkFile::open(&dir, IDENTITY).1, Some(of_term(1)));
     }
 }

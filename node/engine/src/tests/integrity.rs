@@ -1,10 +1,16 @@
 //! Tests of the roll call, the mark and divergence.
 
+mod divergence;
+mod mark;
+mod reports;
+mod roll_call;
+
 use super::*;
-use crate::evidence::{CommitHistory, Digests, Mark, NoticeKind, StateReport};
+use crate::evidence::{CommitHistory, Digests, Mark, Notice, NoticeKind, StateReport};
 
 const WAIT_MS: u64 = 3_000;
 const LONG_MS: u64 = 1_000_000;
+const NON_MEMBER: NodeId = NodeId(9);
 
 fn noop(term: u64, index: u64) -> Entry {
     Entry { index: Index(index), term: Term(term), kind: EntryKind::Noop, data: Bytes::new() }
@@ -12,11 +18,34 @@ fn noop(term: u64, index: u64) -> Entry {
 
 /// Returns a core in `term` with the bootstrap entry, and then entries with the given terms.
 fn core(term: u64, vote: Option<NodeId>, terms: &[u64]) -> Raft {
-    let mut entries = vec![Raft::bootstrap_entry(&membership())];
+    core_of(&membership(), term, vote, terms)
+}
+
+fn core_of(membership: &Membership, term: u64, vote: Option<NodeId>, terms: &[u64]) -> Raft {
+    let mut entries = vec![Raft::bootstrap_entry(membership)];
     entries.extend(terms.iter().zip(2..).map(|(term, index)| noop(*term, index)));
     let restored =
         Restored { hard_state: HardState { term: Term(term), vote }, entries, ..Restored::blank() };
     Raft::new(Config { election_ticks: 1_000, ..Config::with_defaults(ME, 1) }, restored).unwrap()
+}
+
+/// Returns a core in term 2 whose log starts after a snapshot at `index`.
+fn compacted_core(index: u64) -> Raft {
+    let restored = Restored {
+        hard_state: HardState { term: Term(2), vote: None },
+        snapshot: snapshot(index),
+        entries: Vec::new(),
+        applied: Index(index),
+    };
+    Raft::new(Config::with_defaults(ME, 1), restored).unwrap()
+}
+
+fn snapshot(index: u64) -> SnapshotMeta {
+    SnapshotMeta { index: Index(index), term: Term(2), membership: Arc::new(membership()) }
+}
+
+fn notice(kind: NoticeKind, detail: &str) -> Notice {
+    Notice { kind: kind.into(), detail: detail.to_owned() }
 }
 
 fn history(terms: &[u64]) -> CommitHistory {
@@ -43,10 +72,37 @@ struct Node {
 
 impl Node {
     fn start(raft: Raft, mark: Option<Mark>) -> Node {
-        let config = EngineConfig { voter_wait_ms: WAIT_MS, ..config() };
+        Node::start_at(0, EngineConfig { voter_wait_ms: WAIT_MS, ..config() }, raft, mark)
+    }
+
+    fn start_at(now_ms: u64, config: EngineConfig, raft: Raft, mark: Option<Mark>) -> Node {
         let mut node =
-            Node { engine: Engine::new(config, raft, clock(), LeaderHints::default(), mark), now_ms: 0 };
+            Node { engine: Engine::new(config, raft, clock(), LeaderHints::default(), mark), now_ms };
         node.wait(0);
+        node
+    }
+
+    /// Starts a node whose mark records a loss.
+    fn lost(raft: Raft) -> Node {
+        let mark = Mark::of(&raft, history(&[]), true);
+        Node::start(raft, Some(mark))
+    }
+
+    /// Returns a node in term 2 whose log ends at index 2, and whose roll call is over.
+    fn settled() -> Node {
+        let mut node = Node::start(core(2, None, &[2]), None);
+        node.hear(LEADER, report(2, 2, 2));
+        node.hear(OTHER, report(2, 2, 2));
+        node.wait(LONG_MS);
+        node
+    }
+
+    /// Returns a node that has committed the entries 2 and 3 in term 2, and no longer waits for reports.
+    fn committed() -> Node {
+        let raft = core(2, None, &[2, 2]);
+        let mark = Mark::of(&raft, history(&[2, 2]), false);
+        let mut node = Node::start(raft, Some(mark));
+        node.wait(WAIT_MS);
         node
     }
 
@@ -66,17 +122,21 @@ impl Node {
         self.give(Event::Tick)
     }
 
-    fn hear(&mut self, from: NodeId, state: impl Into<Option<StateReport>>) {
+    fn hear(&mut self, from: NodeId, state: impl Into<Option<StateReport>>) -> Vec<Effect<Numbers>> {
+        self.hear_at(from, "", state.into())
+    }
+
+    fn hear_at(&mut self, from: NodeId, address: &str, state: Option<StateReport>) -> Vec<Effect<Numbers>> {
         let message = PeerMessage::Introduce {
-            peer_address: String::new(),
+            peer_address: address.to_owned(),
             etcd_address: Default::default(),
             build: BUILD.clone(),
             is_low_on_disk: false,
             free_bytes: 0,
             report: SelfReport::default(),
-            state: state.into().map(Box::new),
+            state: state.map(Box::new),
         };
-        self.give(Event::Message { from, message });
+        self.give(Event::Message { from, message })
     }
 
     fn step(&mut self, from: NodeId, term: u64, body: Body) -> Vec<Body> {
@@ -93,6 +153,14 @@ impl Node {
         self.step(OTHER, term, vote).contains(&Body::VoteReply { granted: true })
     }
 
+    fn apply(&mut self, index: u64) {
+        self.give(Event::Applied { index: Index(index), hints: LeaderHints::default() });
+    }
+
+    fn waiting_for(&self) -> Option<String> {
+        self.engine.status().waiting_for
+    }
+
     fn notices(&self) -> Vec<NoticeKind> {
         self.engine.status().notices.iter().map(|(_, notice)| notice.kind()).collect()
     }
@@ -100,6 +168,10 @@ impl Node {
 
 fn append(previous: &Entry, entries: Vec<Entry>, commit: u64) -> Body {
     Body::Append { prev_index: previous.index, prev_term: previous.term, entries, commit: Index(commit) }
+}
+
+fn heartbeat_at(commit: u64) -> Body {
+    Body::Heartbeat { commit: Index(commit), context: 0 }
 }
 
 fn marks(effects: Vec<Effect<Numbers>>) -> Vec<Mark> {
