@@ -2,7 +2,7 @@
 //! either the production shell (tokio, threads and files) or the simulator, delivers the events and executes
 //! the effects.
 
-use super::evidence::{CommitHistory, Digests, Mark, NoticeKind};
+use super::evidence::{Digests, Mark, NoticeKind};
 use super::message::PeerMessage;
 use super::request::{AdminError, AdminReply, AdminRequest, ReadError, WriteError};
 use super::snapshot_frame::Offer;
@@ -156,8 +156,6 @@ pub enum Event<T: Tickets> {
     LogDamaged,
     /// The store reports its recent digests, which it does periodically.
     Digests(Digests),
-    /// The data directory keeps the data of an earlier member of this cluster, with this history.
-    SetAsideHistory(CommitHistory),
     /// The driver has found a problem with these details, or `None` if the problem is over.
     Notice(NoticeKind, Option<String>),
     /// The scheduler of backups has polled their destination.

@@ -348,7 +348,6 @@ impl<T: Tickets> Engine<T> {
                 self.handle_store_resumed(applied, durable, time_ms);
             }
             Event::LogDamaged => self.handle_log_damaged(),
-            Event::SetAsideHistory(history) => self.integrity.set_aside = Some(history),
             Event::Digests(digests) => self.integrity.digests = digests,
             Event::Notice(kind, detail) => {
                 self.set_notice(kind, detail);
@@ -811,7 +810,6 @@ impl<T: Tickets> Engine<T> {
                 .collect(),
             leader_changes: self.leader_changes,
             notices: self.notices(),
-            has_set_aside_a_fork: self.integrity.has_set_aside_a_fork,
             is_store_outdated: self.is_store_outdated(),
             is_leader_disconnected: (self.raft.leader())
                 .is_some_and(|id| id != self.config.id && !self.connected.contains(&id)),

@@ -165,8 +165,6 @@ pub struct Status {
     pub is_store_outdated: bool,
     /// Whether this node hears a leader, but has no stream to it, and so can neither read nor write.
     pub is_leader_disconnected: bool,
-    /// Whether a member contradicts the history of [`Event::SetAsideHistory`](crate::Event::SetAsideHistory).
-    pub has_set_aside_a_fork: bool,
 }
 
 /// The capacity of a node's store, and the space that can be made in it.
@@ -215,7 +213,6 @@ impl Default for Status {
             notices: Vec::new(),
             is_store_outdated: false,
             is_leader_disconnected: false,
-            has_set_aside_a_fork: false,
         }
     }
 }

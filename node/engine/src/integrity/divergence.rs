@@ -50,8 +50,6 @@ impl<T: Tickets> Engine<T> {
         let own = &mut self.integrity;
         for (_, peer) in own.peers.iter_mut().filter(|(id, _)| is_selected(**id)) {
             let Some(report) = &peer.report else { continue };
-            own.has_set_aside_a_fork |=
-                own.set_aside.as_ref().is_some_and(|old| old.contradicts(&report.history));
             peer.has_other_history = own.history.contradicts(&report.history);
             let Some(index) = own.digests.newest_shared(&report.digests) else { continue };
             if own.digests.at(index) == report.digests.at(index) {

@@ -27,9 +27,6 @@ const PEERS_MAX: usize = 64;
 pub(super) struct Integrity {
     pub(super) history: CommitHistory,
     pub(super) digests: Digests,
-    /// The history of a removed member's data in this node's data directory.
-    pub(super) set_aside: Option<CommitHistory>,
-    pub(super) has_set_aside_a_fork: bool,
     peers: BTreeMap<NodeId, Peer>,
     roll_call: RollCall,
     /// Set while this node is known to have lost data: the last term in which a leader may rely on that data.
