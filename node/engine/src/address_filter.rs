@@ -9,24 +9,12 @@
 //! Afterwards, the *former addresses* remain blocked: those of the members that have not followed. Each one
 //! expires when the membership no longer has it, so a member can move back later.
 
-use crate::EngineConfig;
+use crate::config::{EngineConfig, StartKind};
 use crate::directory::Directory;
 use std::collections::BTreeSet;
 
 /// The limit on the confirmed addresses that are remembered.
 const CONFIRMED_MAX: usize = 64;
-
-/// The relation between a starting node and the membership in its log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum StartKind {
-    /// The log is that of the cluster around this node.
-    #[default]
-    Ordinary,
-    /// The node has just joined, and will replay earlier memberships.
-    Joined,
-    /// The node has a new address and new peers, which the membership does not record yet.
-    Relocated,
-}
 
 #[derive(Debug)]
 pub(super) struct AddressFilter {

@@ -29,6 +29,7 @@ pub mod apply_stage;
 mod archive;
 pub mod boot;
 pub mod clock;
+mod config;
 mod connections;
 pub mod directory;
 pub mod event;
@@ -43,7 +44,9 @@ pub mod limit;
 pub mod log_stage;
 mod members;
 pub mod message;
+mod peer_events;
 mod reads;
+mod ready;
 mod repair;
 pub mod request;
 pub mod safety;
@@ -53,6 +56,7 @@ pub mod snapshot_send;
 mod snapshots;
 mod space;
 pub mod status;
+mod status_builder;
 pub mod storage;
 #[cfg(test)]
 mod tests;
@@ -60,7 +64,7 @@ mod to_leader;
 mod write_window;
 mod writes;
 
-pub use address_filter::StartKind;
+pub use config::{EngineConfig, StartKind};
 pub use event::{Committed, Effect, Event, LogJob, OfferDecision, Origin, Tickets};
 
 use crate::address_filter::AddressFilter;
@@ -73,86 +77,17 @@ use crate::health::Health;
 use crate::integrity::Integrity;
 use crate::levels::Levels;
 use crate::members::Members;
-use crate::message::PeerMessage;
 use crate::reads::Reads;
 use crate::repair::Repair;
 use crate::snapshots::OutgoingSnapshots;
 use crate::space::SpacePolicy;
-use crate::status::{ClusterId, Phase, Role, Status};
 use crate::storage::Storage;
 use crate::writes::Writes;
 use balsa_log::LogStart;
-use balsa_raft::message::Body;
-use balsa_raft::ready::{Persist, PersistToken, Ready, SnapshotMeta};
-use balsa_raft::{Entry, EntryId, EntryKind, Index, NodeId, Raft, Term};
+use balsa_raft::ready::{PersistToken, SnapshotMeta};
+use balsa_raft::{Index, NodeId, Raft, Term};
 use balsa_store::LeaderHints;
-use balsa_store::command;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-
-/// The engine's settings.
-#[derive(Clone, Debug)]
-pub struct EngineConfig {
-    /// This node's ID.
-    pub id: NodeId,
-    /// The ID of the cluster that this node belongs to.
-    pub cluster: ClusterId,
-    /// This node's slot, the stable member number that a replacement node takes over.
-    pub slot: u32,
-    /// A counter that increases with every process start. The IDs of requests to other nodes start at a
-    /// multiple of the counter, so that a response meant for an earlier process is not matched to a request
-    /// of the current process.
-    pub incarnation: u64,
-    /// This node's configured peer address. The membership may still record an older address.
-    pub peer_address: String,
-    /// The address of this node's etcd API, which it reports to its peers.
-    pub etcd_address: status::EtcdAddress,
-    /// Configured peer addresses by member slot, tried before the addresses in the membership. Host names are
-    /// resolved on every connection attempt.
-    pub fixed_addresses: BTreeMap<u32, String>,
-    /// Addresses that are not dialled although the membership records them, until a peer introduces itself
-    /// with one. They may belong to the cluster that this node's data was copied from.
-    pub former_addresses: BTreeSet<String>,
-    /// Whether the log may still have the addresses of such a cluster.
-    pub start_kind: StartKind,
-    /// The highest feature level that this node supports. Operators may set it below the build's maximum to
-    /// keep a rollback to an older build possible.
-    pub feature_level: u32,
-    /// The maximum number of pending writes. Further writes are rejected as overloaded.
-    pub max_writes: usize,
-    /// The maximum number of pending reads. Further reads are rejected as overloaded.
-    pub max_reads: usize,
-    /// How long a follower waits for a ReadIndex response before it repeats the request, in ms.
-    pub read_retry_ms: u64,
-    /// How long the leader remembers which peer forwarded a write that has not committed yet, in ms.
-    pub forwarded_ttl_ms: u64,
-    /// The number of ticks between checks for requests whose deadline has passed.
-    pub deadline_ticks: u64,
-    /// The log size below which entries that some member lacks are kept, in bytes, so that it can catch up
-    /// without a snapshot.
-    pub log_margin_bytes: usize,
-    /// The log size up to which a leader retains entries that live followers still need, in bytes.
-    pub log_hold_bytes: usize,
-    /// The disk space for entries that a member needs after its snapshot, in bytes.
-    pub log_archive_bytes: u64,
-    /// The free space below which a disk counts as low, in bytes.
-    pub disk_headroom_bytes: u64,
-    /// The store size on disk at which writes that need space are rejected, in bytes. 0 means no quota.
-    pub quota_bytes: u64,
-    /// The maximum number of concurrent outgoing snapshots. Further peers that need a snapshot wait.
-    pub max_snapshots: usize,
-    /// A peer counts as alive for this long after its last message, in ms.
-    pub alive_ms: u64,
-    /// The sync duration at which a disk counts as stalled, in ms. The value is at most half of the longest
-    /// election timeout, because an election waits for two syncs in a row.
-    pub stalled_sync_ms: u64,
-    /// How long a leader that is shutting down waits for its leadership transfer, in ms.
-    pub handover_ms: u64,
-    /// How long a starting node waits for reports from all other voters, in ms. 0 skips the roll call.
-    pub voter_wait_ms: u64,
-    /// How long a starting node with no other voter in its log waits for voters that it may have forgotten,
-    /// in ms.
-    pub sole_voter_wait_ms: u64,
-}
+use std::collections::{BTreeSet, VecDeque};
 
 /// The route from this node to the current leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -415,67 +350,6 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    fn handle_message(&mut self, from: NodeId, message: PeerMessage) {
-        if self.is_from_fork(from, &message) {
-            return;
-        }
-        // Periodic reports are too rare to show liveness: a member that sends nothing else would come and go.
-        let is_periodic =
-            matches!(&message, PeerMessage::Introduce { report, .. } if self.report_of(from) == Some(report));
-        if !is_periodic || self.awaiting_first_message.contains(&from) {
-            self.heard_from(from);
-        }
-        match message {
-            PeerMessage::Raft(message) => {
-                if message.from != from || message.to != self.config.id {
-                    return; // drop a message whose sender or recipient does not match the connection
-                }
-                if self.must_drop(&message) || self.is_catching_up_too_fast(&message) {
-                    return;
-                }
-                let sender_term = message.term;
-                // Only an append message carries the leader's true commit index. In a heartbeat, the commit
-                // index is capped at this node's match index.
-                let told = match &message.body {
-                    Body::Append { commit, .. } => Some(*commit),
-                    _ => None,
-                };
-                if matches!(message.body, Body::PreVote { .. } | Body::Vote { .. }) {
-                    self.connect_back(from);
-                }
-                self.raft.step(message);
-                if self.raft.leader() == Some(from) && sender_term == self.raft.term() {
-                    self.heard_from_leader(told);
-                }
-            }
-            PeerMessage::Introduce {
-                peer_address,
-                etcd_address,
-                build,
-                is_low_on_disk,
-                free_bytes,
-                report,
-                state,
-            } => {
-                self.note_etcd_address(from, etcd_address);
-                self.handle_introduction(from, peer_address, build);
-                self.note_disk(from, is_low_on_disk, free_bytes);
-                self.note_report(from, report);
-                self.handle_state_report(from, state.map(|state| *state));
-            }
-            PeerMessage::Standing { members, time } => {
-                self.handle_progress(from, members);
-                self.note_leader_time(time);
-            }
-            PeerMessage::Forward { id, command } => self.handle_forward(from, id, command),
-            PeerMessage::ForwardReply { id, result } => self.handle_forward_reply(from, id, result),
-            PeerMessage::ReadIndex { id, term } => self.handle_read_index(from, id, term),
-            PeerMessage::ReadIndexReply { id, index } => self.handle_read_index_reply(from, id, index),
-            PeerMessage::Admin { id, request } => self.handle_peer_admin(from, id, request),
-            PeerMessage::AdminReply { id, result } => self.handle_admin_reply(from, id, result),
-        }
-    }
-
     /// Records a message from the leader. `told` is the commit index that the leader announced, which may be
     /// far beyond this node's log.
     fn heard_from_leader(&mut self, told: Option<Index>) {
@@ -503,26 +377,6 @@ impl<T: Tickets> Engine<T> {
 
     fn is_caught_up(&self) -> bool {
         self.catch_up_to.is_some_and(|(_, index)| self.applied >= index)
-    }
-
-    fn handle_not_sent(&mut self, to: NodeId, message: PeerMessage) {
-        match message {
-            PeerMessage::Raft(_) => self.raft.handle_unreachable(to),
-            PeerMessage::Forward { id, .. } => self.handle_forward_not_sent(to, id),
-            // Only Raft messages and forwarded writes need handling when they cannot be sent: read requests
-            // are retried on a timer, and if a response is lost, the requesting node times out.
-            _ => {}
-        }
-    }
-
-    fn handle_persisted(&mut self, token: PersistToken) {
-        while self.awaiting_persist.front().is_some_and(|(behind, _)| *behind <= token) {
-            let (_, messages) = self.awaiting_persist.pop_front().unwrap_or_default();
-            self.send_all(messages);
-        }
-        self.raft.handle_persisted(token);
-        self.health.persist_ended(self.now_ms, !self.awaiting_persist.is_empty());
-        self.archive_backlog();
     }
 
     fn handle_applied(&mut self, index: Index, hints: LeaderHints) {
@@ -616,117 +470,6 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    fn carry_out(&mut self, ready: Ready) {
-        if let Some(why) = ready.stepped_down {
-            tracing::warn!(node = %self.config.id, reason = %why, "this node stops leading");
-        }
-        if ready.role_changed {
-            self.role_changed();
-        }
-        if ready.membership_changed {
-            self.membership_changed();
-        }
-        self.send_all(ready.send);
-        if let Some(persist) = ready.persist {
-            self.health.persist_began(self.now_ms);
-            self.persist(persist);
-        }
-        if !ready.apply.is_empty() {
-            self.apply(ready.apply);
-        }
-        for confirmed in ready.reads_confirmed {
-            self.read_confirmed(confirmed);
-        }
-        for id in ready.reads_dropped {
-            self.read_dropped(id);
-        }
-        for (to, first) in ready.entries_wanted {
-            self.effects.push(Effect::Log(LogJob::Archive(event::ArchiveJob::Read(to, first))));
-        }
-        for to in ready.snapshots_wanted {
-            self.begin_snapshot(to);
-        }
-        for anomaly in ready.anomalies {
-            self.handle_anomaly(anomaly);
-        }
-    }
-
-    fn role_changed(&mut self) {
-        self.status_changed = true;
-        let leader = self.raft.leader().map(|leader| (self.raft.term(), leader));
-        if leader.is_some() && leader != self.last_leader {
-            self.last_leader = leader;
-            self.leader_changes += 1;
-        }
-        self.forget_raising();
-        self.forget_expiry();
-        self.compacting = None;
-        self.redirect_writes();
-        self.drop_archive();
-        self.health.leader_changed();
-        self.members.leader_changed(self.raft.is_leader().then_some(self.now_ms));
-        if self.raft.is_leader() {
-            self.clock.start_leading(self.now_ms);
-            self.space_policy.start_leading(self.now_ms, self.leader_hints().held);
-            self.catch_up_with(self.raft.last_index());
-        } else {
-            self.clock.stop_leading();
-        }
-        self.cancel_unneeded_snapshots();
-        self.transfers_ended();
-        self.leader_may_be_introduced();
-        tracing::info!(
-            node = %self.config.id,
-            term = %self.raft.term(),
-            role = ?self.role(),
-            leader = self.raft.leader().map(tracing::field::display),
-            commit = %self.raft.commit_index(),
-            last = %self.raft.last_index(),
-            "role or leader changed"
-        );
-    }
-
-    fn send_all(&mut self, messages: Vec<balsa_raft::message::Message>) {
-        if messages.iter().any(|message| matches!(message.body, Body::TimeoutNow { .. })) {
-            self.note_handover();
-        }
-        let send = |message: balsa_raft::message::Message| Effect::Send {
-            to: message.to,
-            message: PeerMessage::Raft(message),
-        };
-        self.effects.extend(messages.into_iter().map(send));
-    }
-
-    fn persist(&mut self, persist: Persist) {
-        let Persist { token, hard_state, entries, snapshot, then_send } = persist;
-        if let Some(first) = entries.first() {
-            self.clock.replaced_from(first.index);
-        }
-        for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Command) {
-            self.clock.note_command_of(entry.term);
-            self.clock.logged(self.now_ms, entry.index, command::stamp_of(&entry.data));
-        }
-        if let Some(meta) = &snapshot {
-            self.integrity.history.add_snapshot(EntryId { term: meta.term, index: meta.index });
-        }
-        let reset = snapshot.as_ref().map(log_start);
-        self.effects.push(Effect::Log(LogJob::Persist { token, hard_state, reset, entries }));
-        self.awaiting_persist.push_back((token, then_send));
-    }
-
-    fn apply(&mut self, entries: Vec<Entry>) {
-        let mut committed = Vec::with_capacity(entries.len());
-        for entry in entries {
-            let origin = self.take_origin(&entry);
-            self.membership_committed(&entry);
-            self.clock.committed(entry.index);
-            self.integrity.history.add_entry(&entry);
-            self.load.add(&entry);
-            committed.push(Committed { entry, origin });
-        }
-        self.effects.push(Effect::Apply(committed));
-    }
-
     fn route_to_leader(&self) -> LeaderRoute {
         match self.raft.leader() {
             _ if self.is_removed() => LeaderRoute::None,
@@ -742,18 +485,6 @@ impl<T: Tickets> Engine<T> {
         self.connected.contains(&peer) && !self.awaiting_first_message.contains(&peer)
     }
 
-    fn role(&self) -> Role {
-        match self.raft.role() {
-            _ if self.is_removed() => Role::Follower,
-            balsa_raft::Role::Leader => Role::Leader,
-            balsa_raft::Role::Candidate | balsa_raft::Role::PreCandidate => Role::Candidate,
-            balsa_raft::Role::Follower if self.raft.membership().learners.contains(&self.config.id) => {
-                Role::Learner
-            }
-            balsa_raft::Role::Follower => Role::Follower,
-        }
-    }
-
     /// Returns the Raft core, for inspection.
     pub fn raft(&self) -> &Raft {
         &self.raft
@@ -763,57 +494,6 @@ impl<T: Tickets> Engine<T> {
     /// engine's clock.
     pub fn fresh_ms(&self) -> u64 {
         self.fresh_ms
-    }
-
-    /// Returns the node's status if it has changed since the last call.
-    pub fn take_status(&mut self) -> Option<Status> {
-        std::mem::take(&mut self.status_changed).then(|| self.status())
-    }
-
-    /// Returns the node's current status.
-    pub fn status(&self) -> Status {
-        Status {
-            cluster: Some(self.config.cluster),
-            ancestors: self.directory.ancestors.iter().copied().map(status::ClusterId).collect(),
-            origins: self.directory.origins.clone(),
-            node: Some(self.config.id),
-            slot: self.config.slot,
-            phase: match self.stopping {
-                Some(_) => Phase::Stopping,
-                None if self.is_removed() => Phase::Removed,
-                None => Phase::Running,
-            },
-            waiting_for: self
-                .removal()
-                .map(|removal| removal.advice().to_string())
-                .or_else(|| self.relocation_wait())
-                .or_else(|| self.roll_call_wait()),
-            role: self.role(),
-            term: self.raft.term(),
-            leader: self.raft.leader().filter(|_| !self.is_removed()),
-            first_index: self.raft.first_index(),
-            last_index: self.raft.last_index(),
-            commit_index: self.raft.commit_index(),
-            applied_index: self.applied,
-            caught_up: self.is_caught_up() && !self.is_damaged(),
-            feature_level: self.level(),
-            cluster_time_ms: self.clock.estimate(self.now_ms),
-            storage_full: self.storage_full().map(str::to_owned),
-            store_bytes: self.store_bytes(),
-            space: self.space_status(),
-            members: self.directory.members.iter().map(|member| self.member_status(member)).collect(),
-            former_addresses: self.address_filter.former().clone(),
-            peer_backups: self
-                .other_members()
-                .into_iter()
-                .filter_map(|id| self.report_of(id)?.backups)
-                .collect(),
-            leader_changes: self.leader_changes,
-            notices: self.notices(),
-            is_store_outdated: self.is_store_outdated(),
-            is_leader_disconnected: (self.raft.leader())
-                .is_some_and(|id| id != self.config.id && !self.connected.contains(&id)),
-        }
     }
 }
 
