@@ -41,11 +41,13 @@ fn measure(dir: &DiskDir) -> Result<(), Box<dyn Error>> {
         let name = format!("append and sync of {entries} x {bytes} B");
         report(&name, entries, &mut appends(&mut log, entries, bytes)?);
     }
+
     let size_bytes = log.size_bytes();
     drop(log);
     let begin = Instant::now();
     let (_, recovered) = Log::open(log_dir, config, identity)?;
-    let (took, entries) = (begin.elapsed(), recovered.entries.len());
+    let took = begin.elapsed();
+    let entries = recovered.entries.len();
     println!("open a log of {} MiB, {entries} entries: {took:.1?}", size_bytes >> 20);
     Ok(())
 }
@@ -80,10 +82,12 @@ fn appends(log: &mut Log, count: usize, bytes: usize) -> Result<Vec<Duration>, B
         let entry =
             |n| Entry { index: Index(n), term: Term(1), kind: EntryKind::Command, data: data.clone() };
         let entries: Vec<Entry> = (first..first + count as u64).map(entry).collect();
+
         let begin = Instant::now();
         log.append(&LogWrite { entries: &entries, ..LogWrite::default() })?;
         log.sync()?;
         took.push(begin.elapsed());
+
         // Compact the log and prepare the next segment outside the timed section, as a node does between
         // writes.
         if log.size_bytes() > 48 << 20 {

@@ -12,34 +12,38 @@ use std::io;
 use std::path::PathBuf;
 
 const SUFFIX: &str = ".archive";
-/// The size at which a block is closed. A read returns one block.
-const BLOCK_BYTES: usize = 4 << 20;
+/// The size at which a chunk is closed. A read returns one chunk.
+const CHUNK_BYTES: usize = 4 << 20;
 
 /// Released entries on disk.
 pub struct Archive {
     dir: DiskDir,
     /// The last index in each file, which is also its name.
     files: BTreeSet<Index>,
-    /// The blocks by their last index.
-    blocks: BTreeMap<Index, Block>,
+    /// The chunks by their last index.
+    chunks: BTreeMap<Index, Chunk>,
 }
 
-struct Block {
+/// A run of entries in a file that is checksummed and read as a unit.
+struct Chunk {
+    /// The last index in the chunk's file.
     file: Index,
     offset: u64,
     bytes: usize,
     crc: u32,
-    /// The term of the entry before the block.
+    /// The term of the entry before the chunk.
     prev_term: Term,
 }
 
 impl Archive {
     /// Creates an empty archive in the log's directory, and tries to delete the files of an earlier one.
     pub fn new(dir: DiskDir) -> Archive {
-        for name in dir.disk.list(&dir.path).into_iter().flatten().filter(|name| name.ends_with(SUFFIX)) {
+        // Errors are ignored, because nothing reads a leftover file.
+        let names = dir.disk.list(&dir.path).unwrap_or_default();
+        for name in names.iter().filter(|name| name.ends_with(SUFFIX)) {
             let _ = dir.disk.remove(&dir.path.join(name));
         }
-        Archive { dir, files: BTreeSet::new(), blocks: BTreeMap::new() }
+        Archive { dir, files: BTreeSet::new(), chunks: BTreeMap::new() }
     }
 
     /// Deletes all files.
@@ -51,18 +55,25 @@ impl Archive {
     pub fn add(&mut self, mut prev_term: Term, entries: &[Entry]) -> io::Result<()> {
         let Some(last) = entries.last().map(|last| last.index) else { return Ok(()) };
         self.files.insert(last);
-        let (file, mut offset, mut data) = (self.dir.disk.create(&self.path(last))?, 0, Vec::new());
+        let file = self.dir.disk.create(&self.path(last))?;
+
+        let mut offset = 0;
+        let mut data = Vec::new();
         for entry in entries {
             Record::Entry(EntryRef::of(entry)).encode(&mut data);
-            if data.len() >= BLOCK_BYTES || entry.index == last {
-                file.write_all_at(&data, offset)?;
-                self.blocks.insert(
-                    entry.index,
-                    Block { file: last, offset, bytes: data.len(), crc: crc32c::crc32c(&data), prev_term },
-                );
-                (offset, prev_term) = (offset + data.len() as u64, entry.term);
-                data.clear();
+            let ends_chunk = data.len() >= CHUNK_BYTES || entry.index == last;
+            if !ends_chunk {
+                continue;
             }
+
+            file.write_all_at(&data, offset)?;
+            let chunk =
+                Chunk { file: last, offset, bytes: data.len(), crc: crc32c::crc32c(&data), prev_term };
+            self.chunks.insert(entry.index, chunk);
+
+            offset += data.len() as u64;
+            prev_term = entry.term;
+            data.clear();
         }
         Ok(())
     }
@@ -70,23 +81,34 @@ impl Archive {
     /// Returns the term of the entry before `first`, and some entries from `first` on.
     pub fn read(&self, first: Index) -> io::Result<(Term, Vec<Entry>)> {
         let missing = || io::Error::other(format!("entry {first} is not in the archive"));
-        let (_, block) = self.blocks.range(first..).next().ok_or_else(missing)?;
-        let mut data = vec![0; block.bytes];
-        self.dir.disk.open(&self.path(block.file))?.read_exact_at(&mut data, block.offset)?;
-        if crc32c::crc32c(&data) != block.crc {
-            return Err(io::Error::other(format!("{} is damaged", self.path(block.file).display())));
+        let (_, chunk) = self.chunks.range(first..).next().ok_or_else(missing)?;
+        let mut entries = self.read_chunk(chunk)?;
+
+        // What remains in `entries` comes before `first`.
+        let position = entries.iter().position(|entry| entry.index == first).ok_or_else(missing)?;
+        let wanted = entries.split_off(position);
+        let prev_term = entries.last().map_or(chunk.prev_term, |entry| entry.term);
+        Ok((prev_term, wanted))
+    }
+
+    /// Reads, verifies and decodes a chunk. The payloads of its entries share one buffer.
+    fn read_chunk(&self, chunk: &Chunk) -> io::Result<Vec<Entry>> {
+        let path = self.path(chunk.file);
+        let mut data = vec![0; chunk.bytes];
+        self.dir.disk.open(&path)?.read_exact_at(&mut data, chunk.offset)?;
+        if crc32c::crc32c(&data) != chunk.crc {
+            return Err(io::Error::other(format!("{} is damaged", path.display())));
         }
-        let (data, mut entries) = (Bytes::from(data), Vec::new());
+
+        let data = Bytes::from(data);
+        let mut entries = Vec::new();
         for record in Records::of(&data) {
-            if let Record::Entry(EntryRef { index, term, kind, data: payload }) =
-                record.map_err(io::Error::other)?
-            {
+            let record = record.map_err(io::Error::other)?;
+            if let Record::Entry(EntryRef { index, term, kind, data: payload }) = record {
                 entries.push(Entry { index, term, kind, data: data.slice_ref(payload) });
             }
         }
-        let wanted =
-            entries.split_off(entries.iter().position(|entry| entry.index == first).ok_or_else(missing)?);
-        Ok((entries.last().map_or(block.prev_term, |entry| entry.term), wanted))
+        Ok(entries)
     }
 
     /// Deletes the oldest file if it has no entry after `last`. A file that cannot be deleted is left for the
@@ -94,7 +116,7 @@ impl Archive {
     pub fn release(&mut self, last: Index) {
         if let Some(file) = self.files.first().copied().filter(|file| *file <= last) {
             self.files.remove(&file);
-            self.blocks = self.blocks.split_off(&file.next());
+            self.chunks = self.chunks.split_off(&file.next());
             let _ = self.dir.disk.remove(&self.path(file));
         }
     }

@@ -3,8 +3,8 @@
 //!
 //! ```text
 //! 0 magic u32 | 4 payload crc u32 | 8 salt u64 | 16 sequence u64 | 24 payload length u32 | 28 zero u32
-//! 32 own offset u64 | 40 synced end: segment u64 | 48 synced end: offset u64 | 56 zero u32 | 60 header crc u32
-//! 64 payload
+//! 32 own offset u64 | 40 synced end: segment u64 | 48 synced end: offset u64 | 56 zero u32
+//! 60 header crc u32 | 64 payload
 //! ```
 //! All fields are little-endian, and the checksums are CRC-32C. The header and the payload have separate
 //! checksums because a header often survives when its payload is torn, and recovery can still use its synced
@@ -80,9 +80,11 @@ impl FoundHeader {
 pub(crate) fn seal(buffer: &mut Vec<u8>, header: &BatchHeader, left: usize) {
     assert!(buffer.len() <= left, "{} bytes at {} do not fit", buffer.len(), header.offset);
     buffer.resize(buffer.len().next_multiple_of(BLOCK_BYTES).min(left), MARKER);
+
     let payload_bytes = buffer.len() - HEADER_BYTES;
     assert!(payload_bytes <= u32::MAX as usize, "a batch of {payload_bytes} bytes");
     let payload_crc = crc32c::crc32c(&buffer[HEADER_BYTES..]);
+
     buffer[0..4].copy_from_slice(&MAGIC.to_le_bytes());
     buffer[4..8].copy_from_slice(&payload_crc.to_le_bytes());
     buffer[8..16].copy_from_slice(&header.salt.to_le_bytes());
@@ -93,6 +95,7 @@ pub(crate) fn seal(buffer: &mut Vec<u8>, header: &BatchHeader, left: usize) {
     buffer[40..48].copy_from_slice(&header.synced.segment.to_le_bytes());
     buffer[48..56].copy_from_slice(&header.synced.offset.to_le_bytes());
     buffer[56..60].fill(0);
+
     let header_crc = crc32c::crc32c(&buffer[..60]);
     buffer[60..64].copy_from_slice(&header_crc.to_le_bytes());
 }
@@ -102,12 +105,18 @@ pub(crate) fn seal(buffer: &mut Vec<u8>, header: &BatchHeader, left: usize) {
 pub(crate) fn find(image: &[u8], offset: u64, salt: u64) -> Option<FoundHeader> {
     let begin = offset as usize;
     let bytes = image.get(begin..begin.checked_add(HEADER_BYTES)?)?;
-    if u32_at(bytes, 0) != MAGIC || u64_at(bytes, 8) != salt || u64_at(bytes, 32) != offset {
+
+    // Recovery calls this for every possible offset, so the cheap comparisons come before the checksum. The
+    // salt excludes batches from the file's previous use, and the offset excludes a copy in the wrong place.
+    let was_written_here =
+        u32_at(bytes, 0) == MAGIC && u64_at(bytes, 8) == salt && u64_at(bytes, 32) == offset;
+    if !was_written_here {
         return None;
     }
     if crc32c::crc32c(&bytes[..60]) != u32_at(bytes, 60) {
         return None;
     }
+
     Some(FoundHeader {
         header: BatchHeader {
             salt,

@@ -40,10 +40,11 @@ impl LogConfig {
     /// largest entry.
     pub fn validate(&self) -> Result<(), LogError> {
         // A segment's first (base) record contains a membership, so the segment's first batch can hold two
-        // payloads of the maximum size.
-        let needed = segment::HEADER_BYTES
-            + (batch::HEADER_BYTES + 512) as u64
-            + 2 * (self.max_record_bytes as u64 + 128);
+        // payloads of the maximum size. Each record also has fixed fields, and the batch has padding.
+        let record_bytes = self.max_record_bytes as u64 + 128;
+        let batch_bytes = batch::HEADER_BYTES as u64 + batch::ALIGN_BYTES + 2 * record_bytes;
+        let needed = segment::HEADER_BYTES + batch_bytes;
+
         if self.max_record_bytes > (1 << 30) {
             return Err(LogError::Config("max_record_bytes must be at most 1 GiB".to_owned()));
         }

@@ -65,10 +65,13 @@ impl Log {
     ) -> Result<Log, LogError> {
         config.validate()?;
         check_sizes(&config, entries, Some(&start))?;
+
         dir.disk.create_dir_all(&dir.path).context("create", &dir.path)?;
         if !Listing::read(&dir)?.live.is_empty() {
             return Err(LogError::Exists(dir.path));
         }
+
+        // Create the first segment under a temporary name, large enough for all initial entries.
         let mut state = State::new(hard_state, start);
         let len_bytes = config.segment_bytes.max(first_segment_bytes(&config, &state, entries));
         state.enter(1, len_bytes);
@@ -77,12 +80,13 @@ impl Log {
         let active = segments.plan(1, len_bytes, Purpose::Entries).make()?;
         let writer = Writer::new(segments, state, active, segment::HEADER_BYTES, 1);
         let mut log = Log { writer, marked_until: None, retire_wanted: false };
-        // Write all initial entries into one segment under a temporary name, so that a crash cannot leave a
-        // partial log.
+
         for entry in entries {
             log.writer.push(&Record::Entry(EntryRef::of(entry)))?;
         }
         log.mark()?;
+
+        // One rename makes the whole log appear, so a crash cannot leave a partial log.
         let extents = log.writer.state.extents.len();
         assert_eq!(extents, 1, "segments of a log that begins with {} entries", entries.len());
         log.writer.publish_active()?;
@@ -103,6 +107,7 @@ impl Log {
     ) -> Result<(Log, Recovered), OpenError> {
         let opened = recovery::open(dir, config, identity)?;
         check_base(&opened.segments.config, &opened.state)?;
+
         let recovered = Recovered {
             hard_state: opened.state.hard_state,
             start: opened.state.start.clone(),
@@ -112,7 +117,12 @@ impl Log {
         let writer = Writer::new(opened.segments, opened.state, opened.active, opened.end, opened.next_batch);
         let marked_until = opened.marked.then(|| writer.next_batch());
         let mut log = Log { writer, marked_until, retire_wanted: false };
+
+        // The previous process may have stopped between releasing entries and retiring their segments.
         log.writer.retire()?;
+
+        // End the log with a marker, so that later damage to the recovered data is not taken for a torn tail.
+        //
         // A full disk must not prevent the node from starting. Until the segment reserved for a full disk
         // exists again, the log rejects entries but accepts other records, such as votes.
         match log.writer.segments.make_reserve() {
@@ -152,19 +162,27 @@ impl Log {
         self.writer.check()?;
         let LogWrite { hard_state, reset, entries } = *write;
         check_sizes(&self.writer.segments.config, entries, reset)?;
-        let before = [hard_state.map(Record::HardState), reset.map(|start| Record::Reset(start.borrow()))];
+
+        // Translate the write into records. The files are append-only, so overwriting entries takes a
+        // truncation record.
         let last = reset.map_or(self.last_index(), |start| start.index);
-        let truncate = entries.first().filter(|first| first.index <= last);
-        let records = before
-            .into_iter()
-            .flatten()
-            .chain(truncate.map(|first| Record::Truncate(first.index.prev())))
-            .chain(entries.iter().map(|entry| Record::Entry(EntryRef::of(entry))));
+        let overwriting = entries.first().filter(|first| first.index <= last);
+        let control_records = [
+            hard_state.map(Record::HardState),
+            reset.map(|start| Record::Reset(start.borrow())),
+            overwriting.map(|first| Record::Truncate(first.index.prev())),
+        ];
+        let entry_records = entries.iter().map(|entry| Record::Entry(EntryRef::of(entry)));
+        let records = control_records.into_iter().flatten().chain(entry_records);
+
+        // Find space for all records first, so that a full disk leaves the log unchanged.
         if !entries.is_empty() {
             let membership_bytes = reset.map_or(0, |start| start.membership.len());
-            self.writer
-                .reserve_space(membership_bytes, records.clone().map(|record| record.encoded_bytes()))?;
+            let sizes = records.clone().map(|record| record.encoded_bytes());
+            self.writer.reserve_space(membership_bytes, sizes)?;
         }
+
+        // A reset makes the older segments obsolete, but only once it is durable.
         self.retire_wanted |= reset.is_some();
         for record in records {
             self.writer.push(&record)?;
@@ -190,8 +208,11 @@ impl Log {
     /// Call this when the log is idle and before shutdown. It does nothing if the log already ends with a
     /// marker batch.
     pub fn mark(&mut self) -> Result<(), LogError> {
+        // The marker needs a sync of its own, because its header covers only what was durable before it.
         self.sync()?;
-        if self.marked_until != Some(self.writer.next_batch()) {
+
+        let is_marked = self.marked_until == Some(self.writer.next_batch());
+        if !is_marked {
             self.writer.push(&Record::Marker)?;
             self.sync()?;
             self.marked_until = Some(self.writer.next_batch());
@@ -212,6 +233,7 @@ impl Log {
         if to.index <= self.start().index {
             return Ok(());
         }
+
         check_sizes(&self.writer.segments.config, &[], Some(to))?;
         self.writer.push(&Record::Release(to.borrow()))?;
         self.retire_wanted = true;
@@ -233,8 +255,9 @@ impl Log {
     /// have not been removed yet.
     pub fn size_bytes(&self) -> u64 {
         let extents = &self.writer.state.extents;
-        let full = extents.iter().take(extents.len().saturating_sub(1)).map(|extent| extent.len_bytes);
-        full.sum::<u64>() + self.writer.active_bytes()
+        let before_active = extents.iter().take(extents.len().saturating_sub(1));
+        let full_bytes: u64 = before_active.map(|extent| extent.len_bytes).sum();
+        full_bytes + self.writer.active_bytes()
     }
 
     /// Returns the disk space used by the log's files in bytes, including prepared and spare segments.
@@ -283,10 +306,12 @@ impl Log {
     }
 }
 
+/// Checks that no payload, and no membership, exceeds `max_record_bytes`.
 fn check_sizes(config: &LogConfig, entries: &[Entry], start: Option<&LogStart>) -> Result<(), LogError> {
     let max = config.max_record_bytes;
-    let sizes = entries.iter().map(|entry| entry.data.len()).chain(start.map(|start| start.membership.len()));
-    match sizes.max() {
+    let payload_sizes = entries.iter().map(|entry| entry.data.len());
+    let membership_size = start.map(|start| start.membership.len());
+    match payload_sizes.chain(membership_size).max() {
         Some(bytes) if bytes > max => Err(LogError::TooLarge { bytes, max }),
         _ => Ok(()),
     }
@@ -295,8 +320,8 @@ fn check_sizes(config: &LogConfig, entries: &[Entry], start: Option<&LogStart>) 
 /// Checks that a segment of the configured size can hold its first (base) record plus a record of the maximum
 /// size.
 fn check_base(config: &LogConfig, state: &State) -> Result<(), LogError> {
-    let needed = segment::HEADER_BYTES
-        + (state.base().encoded_bytes() + config.max_record_bytes + 2 * LAST_BATCH_OVERHEAD_BYTES) as u64;
+    let records_bytes = state.base().encoded_bytes() + config.max_record_bytes;
+    let needed = segment::HEADER_BYTES + (records_bytes + 2 * LAST_BATCH_OVERHEAD_BYTES) as u64;
     if config.segment_bytes < needed {
         return Err(LogError::Config(format!(
             "segment_bytes {} is too small for the membership of {} bytes in this log: at least {needed} is needed",
@@ -310,8 +335,10 @@ fn check_base(config: &LogConfig, state: &State) -> Result<(), LogError> {
 /// Returns the segment length needed for all initial entries of a new log, in bytes. Keeping them in one
 /// segment lets a single rename create the log atomically.
 fn first_segment_bytes(config: &LogConfig, state: &State, entries: &[Entry]) -> u64 {
-    let entries_bytes = entries.iter().map(|e| Record::Entry(EntryRef::of(e)).encoded_bytes()).sum::<usize>();
+    let entries_bytes: usize =
+        entries.iter().map(|entry| Record::Entry(EntryRef::of(entry)).encoded_bytes()).sum();
     let records_bytes = entries_bytes + state.base().encoded_bytes() + Record::Marker.encoded_bytes();
+
     // Any two consecutive batches together exceed the batch size limit, which bounds the number of batches.
     let batches = 3 + 2 * records_bytes / config.batch_bytes_max();
     let bytes = records_bytes + batches * BATCH_OVERHEAD_BYTES;

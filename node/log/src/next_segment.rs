@@ -5,7 +5,7 @@
 //! itself.
 
 use crate::error::LogError;
-use crate::segments::{Plan, Segment};
+use crate::segments::{Segment, SegmentPlan};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -18,13 +18,13 @@ pub struct NextSegment(Arc<Mutex<Preparation>>);
 
 struct Preparation {
     /// The parameters for creating the next log segment, held until a thread starts to create it.
-    plan: Option<Plan>,
+    plan: Option<SegmentPlan>,
     /// The result of creating the next segment, held until the log collects it.
     made: Option<Result<Segment, LogError>>,
 }
 
 impl NextSegment {
-    pub(crate) fn new(plan: Plan) -> NextSegment {
+    pub(crate) fn new(plan: SegmentPlan) -> NextSegment {
         NextSegment(Arc::new(Mutex::new(Preparation { plan: Some(plan), made: None })))
     }
 

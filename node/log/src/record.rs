@@ -74,6 +74,7 @@ impl Record<'_> {
         }
     }
 
+    /// Appends the encoded record to `out`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match *self {
             Record::HardState(hard_state) => {
@@ -196,6 +197,7 @@ impl<'a> Records<'a> {
             RESET => Record::Reset(self.take_start()?),
             RELEASE => Record::Release(self.take_start()?),
             MARKER => {
+                // Skip the rest of the padding.
                 let markers = self.rest.iter().position(|kind| *kind != MARKER).unwrap_or(self.rest.len());
                 self.rest = &self.rest[markers..];
                 Record::Marker
@@ -213,7 +215,10 @@ impl<'a> Iterator for Records<'a> {
         if self.rest.is_empty() {
             return None;
         }
+
+        // The start of the next record is unknown after an error, so the iteration ends there.
         let record = self.take_record();
+
         if record.is_err() {
             self.rest = &[];
         }

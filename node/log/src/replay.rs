@@ -11,6 +11,7 @@ use balsa_raft::{Entry, Index};
 use bytes::Bytes;
 use std::collections::VecDeque;
 
+/// The log's contents after the records replayed so far.
 pub(crate) struct Replay {
     pub(crate) state: State,
     /// The live entries replayed so far. They are consecutive, and start after both the log's start and the
@@ -39,13 +40,17 @@ impl Replay {
         if last < start.index {
             return Err(format!("a base record with entries up to {last}, below its start {}", start.index));
         }
+
+        // The entries up to `last` were in older segments, which are gone.
         let mut state = State::new(hard_state, start.to_owned());
         state.last = last;
         Ok(Replay { state, entries: VecDeque::new(), missing: last, payloads })
     }
 
+    /// Replays the next record. Returns an error if it is inconsistent with the earlier records.
     pub(crate) fn apply(&mut self, record: &Record<'_>) -> Result<(), String> {
         self.state.apply(record)?;
+
         match *record {
             // Copy the payload, because a shared slice would keep the whole segment buffer alive.
             Record::Entry(EntryRef { index, term, kind, data }) => {
@@ -85,8 +90,9 @@ impl Replay {
                 self.missing
             ));
         }
-        let held = self.state.last.0 - self.state.start.index.0;
-        assert_eq!(self.entries.len() as u64, held, "entries held, of {:?}", self.state);
+
+        let expected = self.state.last.0 - self.state.start.index.0;
+        assert_eq!(self.entries.len() as u64, expected, "entries held, of {:?}", self.state);
         Ok(())
     }
 }

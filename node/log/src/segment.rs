@@ -1,6 +1,11 @@
 //! The file names and header format of log segments. This module performs no I/O.
 //!
-//! The header occupies a whole physical block, so a torn batch write cannot damage it.
+//! ```text
+//! 0 magic [u8; 8] | 8 version u32 | 12 zero u32 | 16 cluster u64 | 24 node u64 | 32 sequence u64
+//! 40 length u64 | 48 salt u64 | 56 crc u32
+//! ```
+//! All numbers are little-endian. The header is padded to a whole physical block, so a torn batch write
+//! cannot damage it.
 
 use crate::files::BLOCK_BYTES;
 
@@ -38,9 +43,13 @@ pub(crate) struct SegmentHeader {
 }
 
 impl SegmentHeader {
+    /// Creates a header whose salt is derived from `seed`, the identity and the sequence number. A recycled
+    /// file gets a new sequence number, and so a new salt.
     pub(crate) fn new(identity: LogIdentity, sequence: u64, len_bytes: u64, seed: u64) -> SegmentHeader {
-        let salt =
-            [identity.cluster, identity.node, sequence].into_iter().fold(seed, |hash, word| mix(hash ^ word));
+        let mut salt = seed;
+        for word in [identity.cluster, identity.node, sequence] {
+            salt = mix(salt ^ word);
+        }
         SegmentHeader { version: VERSION, identity, sequence, len_bytes, salt }
     }
 
@@ -53,6 +62,7 @@ impl SegmentHeader {
         for word in [self.identity.cluster, self.identity.node, self.sequence, self.len_bytes, self.salt] {
             out.extend_from_slice(&word.to_le_bytes());
         }
+
         let crc = crc32c::crc32c(&out);
         out.extend_from_slice(&crc.to_le_bytes());
         out.resize(HEADER_BYTES as usize, 0);
@@ -69,6 +79,7 @@ impl SegmentHeader {
         if crc32c::crc32c(&bytes[..56]) != u32_at(bytes, 56) {
             return Err("the segment header's checksum is wrong");
         }
+
         Ok(SegmentHeader {
             version: u32_at(bytes, 8),
             identity: LogIdentity { cluster: u64_at(bytes, 16), node: u64_at(bytes, 24) },
@@ -105,13 +116,20 @@ pub(crate) enum FileName {
     Other,
 }
 
+/// Parses a file name. Only the exact spelling that the log writes counts, so that the log never deletes or
+/// replays a file that someone else has put into its directory.
 pub(crate) fn parse_name(name: &str) -> FileName {
-    let Some((digits, kind)) = name.split_once('.') else { return FileName::Other };
-    let ours = digits.len() == 16 && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-    match (u64::from_str_radix(digits, 16), kind) {
-        (Ok(sequence), "log") if ours => FileName::Live(sequence),
-        (Ok(sequence), "new") if ours => FileName::New(sequence),
-        (Ok(sequence), "spare") if ours => FileName::Spare(sequence),
+    let Some((digits, extension)) = name.split_once('.') else { return FileName::Other };
+    let is_lowercase_hex = digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    if digits.len() != 16 || !is_lowercase_hex {
+        return FileName::Other;
+    }
+
+    let Ok(sequence) = u64::from_str_radix(digits, 16) else { return FileName::Other };
+    match extension {
+        "log" => FileName::Live(sequence),
+        "new" => FileName::New(sequence),
+        "spare" => FileName::Spare(sequence),
         _ => FileName::Other,
     }
 }

@@ -59,6 +59,7 @@ impl Listing {
         if !dir.disk.exists(&dir.path).context("look for", &dir.path)? {
             return Ok(listing);
         }
+
         for name in dir.disk.list(&dir.path).context("list", &dir.path)? {
             match segment::parse_name(&name) {
                 FileName::Live(sequence) => listing.live.push(sequence),
@@ -91,41 +92,48 @@ impl Segments {
 
     /// Plans a new log segment, recycling a spare file if one is available. Only control records, such as
     /// votes, may take the last spare, which is reserved for a full disk.
-    pub(crate) fn plan(&mut self, sequence: u64, len_bytes: u64, purpose: Purpose) -> Plan {
-        let kept = match purpose {
+    pub(crate) fn plan(&mut self, sequence: u64, len_bytes: u64, purpose: Purpose) -> SegmentPlan {
+        let reserved = match purpose {
             Purpose::Entries => RESERVE_SEGMENTS,
             Purpose::Control => 0,
         };
-        let recycles = self.spares.len() > kept && len_bytes == self.config.segment_bytes;
-        let spare = if recycles { self.spares.pop() } else { None };
+        let can_recycle = self.spares.len() > reserved && len_bytes == self.config.segment_bytes;
+        let spare = if can_recycle { self.spares.pop() } else { None };
+
         let header = SegmentHeader::new(self.identity, sequence, len_bytes, self.config.salt);
-        Plan { dir: self.dir.clone(), header, spare }
+        SegmentPlan { dir: self.dir.clone(), header, spare }
     }
 
     /// Creates the segment reserved for a full disk, if there is no spare segment. A failure leaves the log's
     /// contents unchanged.
     pub(crate) fn make_reserve(&mut self) -> Result<(), LogError> {
-        if self.spares.len() < RESERVE_SEGMENTS {
-            // Segment sequence numbers start at 1, so the file name for number 0 cannot collide with a
-            // retired segment's.
-            let path = self.path(&segment::spare_name(0));
-            let file = allocate(&self.dir, &path, self.config.segment_bytes)?;
-            // Sync the reserve segment, or a power loss could remove it and leave no space to recreate it.
-            file.sync_data().context("sync", &path)?;
-            sync_dir(&self.dir)?;
-            self.spares.push(0);
+        if self.spares.len() >= RESERVE_SEGMENTS {
+            return Ok(());
         }
+
+        // Segment sequence numbers start at 1, so the file name for number 0 cannot collide with a retired
+        // segment's.
+        let path = self.path(&segment::spare_name(0));
+        let file = allocate(&self.dir, &path, self.config.segment_bytes)?;
+
+        // Sync the reserve segment, or a power loss could remove it and leave no space to recreate it.
+        file.sync_data().context("sync", &path)?;
+        sync_dir(&self.dir)?;
+        self.spares.push(0);
         Ok(())
     }
 
     /// Removes the oldest segment from the log, and keeps its file for reuse if a spare is needed. A failure
     /// is fatal to the log.
     pub(crate) fn retire(&mut self, sequence: u64, len_bytes: u64) -> Result<(), LogError> {
-        if len_bytes != self.config.segment_bytes || self.spares.len() >= self.spares_max() {
+        if !self.wants_spare(len_bytes) {
             return self.delete(sequence);
         }
-        let (live, spare) =
-            (self.path(&segment::live_name(sequence)), self.path(&segment::spare_name(sequence)));
+
+        // The new name must be durable before the file is reused. Otherwise, a power loss could bring back
+        // the old name with another segment's header.
+        let live = self.path(&segment::live_name(sequence));
+        let spare = self.path(&segment::spare_name(sequence));
         self.dir.disk.rename(&live, &spare).context("rename", &live)?;
         sync_dir(&self.dir)?;
         self.spares.push(sequence);
@@ -151,9 +159,11 @@ impl Segments {
         Ok(())
     }
 
-    /// Returns the maximum number of spare segments to keep, including the one reserved for a full disk.
-    pub(crate) fn spares_max(&self) -> usize {
-        self.config.recycle_segments + RESERVE_SEGMENTS
+    /// Returns whether to keep an unused file of `len_bytes` as a spare: it must have the configured length,
+    /// and there must not be enough spares already.
+    pub(crate) fn wants_spare(&self, len_bytes: u64) -> bool {
+        len_bytes == self.config.segment_bytes
+            && self.spares.len() < self.config.recycle_segments + RESERVE_SEGMENTS
     }
 
     /// Returns the sequence number for the next new segment.
@@ -171,19 +181,24 @@ impl Segments {
 
 /// The parameters for creating one segment. A plan does not borrow the log, so another thread can carry it
 /// out.
-pub(crate) struct Plan {
+pub(crate) struct SegmentPlan {
     dir: DiskDir,
     header: SegmentHeader,
     /// The sequence number of the spare segment to recycle, or `None` to allocate a new file.
     spare: Option<u64>,
 }
 
-impl Plan {
+impl SegmentPlan {
     /// Creates the segment file without making it part of the log. A failure leaves the log unchanged.
     pub(crate) fn make(self) -> Result<Segment, LogError> {
-        let Plan { dir, header, spare } = self;
-        let name = spare.map_or_else(|| segment::new_name(header.sequence), segment::spare_name);
+        let SegmentPlan { dir, header, spare } = self;
+        let name = match spare {
+            Some(sequence) => segment::spare_name(sequence),
+            None => segment::new_name(header.sequence),
+        };
         let path = dir.path.join(name);
+
+        // A recycled file keeps its old batches, which the salt in the new header makes invalid.
         let file = match spare {
             Some(_) => dir.disk.open(&path).context("open", &path)?,
             None => allocate(&dir, &path, header.len_bytes)?,
@@ -215,11 +230,13 @@ pub(crate) fn sync_dir(dir: &DiskDir) -> Result<(), LogError> {
     dir.disk.sync_dir(&dir.path).context("sync", &dir.path)
 }
 
+/// Creates a zero-filled file, and replaces any that an earlier attempt has left at `path`.
 fn allocate(dir: &DiskDir, path: &Path, len_bytes: u64) -> Result<Box<dyn DiskFile>, LogError> {
     let disk = &dir.disk;
     if disk.exists(path).context("look for", path)? {
         disk.remove(path).context("remove", path)?;
     }
+
     let file = disk.create(path).map_err(|source| full_or_failed("create", path, source))?;
     if let Err(source) = file.allocate_zeroed(len_bytes) {
         drop(file);
@@ -230,6 +247,8 @@ fn allocate(dir: &DiskDir, path: &Path, len_bytes: u64) -> Result<Box<dyn DiskFi
     }
     Ok(file)
 }
+
+/// Tells a full disk, which the log survives, from any other I/O error, which is fatal.
 
 fn full_or_failed(operation: &'static str, path: &Path, source: io::Error) -> LogError {
     let path = path.to_path_buf();

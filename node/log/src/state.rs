@@ -47,10 +47,12 @@ pub(crate) struct Extent {
     pub(crate) highest: Index,
 }
 
+/// The log's metadata after a sequence of records.
 #[derive(Clone, Debug)]
 pub(crate) struct State {
     pub(crate) hard_state: HardState,
     pub(crate) start: LogStart,
+    /// The index of the last entry, or the start's index if the log is empty.
     pub(crate) last: Index,
     /// The segments that contain batches, oldest first. The last one is the active segment.
     pub(crate) extents: VecDeque<Extent>,
@@ -74,8 +76,10 @@ impl State {
     /// Returns the oldest log segment if none of its entries is still needed and it is not the segment being
     /// written.
     pub(crate) fn removable(&self) -> Option<Extent> {
-        let front = self.extents.front()?;
-        (self.extents.len() > 1 && front.highest <= self.start.index).then_some(*front)
+        let oldest = self.extents.front()?;
+        let is_active = self.extents.len() == 1;
+        let has_live_entries = oldest.highest > self.start.index;
+        if is_active || has_live_entries { None } else { Some(*oldest) }
     }
 
     /// Applies a record to the log's metadata. Returns an error if the record is inconsistent with the
@@ -84,11 +88,13 @@ impl State {
         match *record {
             Record::HardState(next) => {
                 let HardState { term, vote } = self.hard_state;
-                if next.term < term || (next.term == term && vote.is_some() && next.vote != vote) {
+                let changes_vote = next.term == term && vote.is_some() && next.vote != vote;
+                if next.term < term || changes_vote {
                     return Err(format!("{next:?} follows {:?}", self.hard_state));
                 }
                 self.hard_state = next;
             }
+
             Record::Entry(entry) => {
                 if entry.index != self.last.next() {
                     return Err(format!("entry {} follows entry {}", entry.index, self.last));
@@ -98,14 +104,10 @@ impl State {
                     active.highest = entry.index;
                 }
             }
+
+            // Removed entries stay in their files, but no longer keep those files from being retired.
             Record::Truncate(last) => {
-                if last < self.start.index || last > self.last {
-                    return Err(format!(
-                        "a truncation to {last} of {} ..= {}",
-                        self.start.index.next(),
-                        self.last
-                    ));
-                }
+                self.check_in_range("truncation", last)?;
                 self.last = last;
                 for extent in &mut self.extents {
                     extent.highest = extent.highest.min(last);
@@ -119,21 +121,27 @@ impl State {
                 }
             }
             Record::Release(to) => {
-                if to.index < self.start.index || to.index > self.last {
-                    return Err(format!(
-                        "a release to {} of {} ..= {}",
-                        to.index,
-                        self.start.index.next(),
-                        self.last
-                    ));
-                }
+                self.check_in_range("release", to.index)?;
                 self.start = to.to_owned();
             }
+
             Record::Marker => {}
-            Record::Base(..) if self.base() == *record => {}
+
+            // A base record only repeats the state, so any difference means that earlier records are missing
+            // or wrong.
             Record::Base(..) => {
-                return Err(format!("{record:?} does not match the replayed state {:?}", self.base()));
+                if self.base() != *record {
+                    return Err(format!("{record:?} does not match the replayed state {:?}", self.base()));
+                }
             }
+        }
+        Ok(())
+    }
+
+    /// Checks that `index`, the target of `operation`, is the log's start or one of its entries.
+    fn check_in_range(&self, operation: &str, index: Index) -> Result<(), String> {
+        if index < self.start.index || index > self.last {
+            return Err(format!("a {operation} to {index} of {} ..= {}", self.start.index.next(), self.last));
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use crate::files::{BLOCK_BYTES, DiskDir};
 use crate::next_segment::NextSegment;
 use crate::record::Record;
 use crate::segment;
-use crate::segments::{self, Plan, Purpose, Segment, Segments};
+use crate::segments::{self, Purpose, Segment, SegmentPlan, Segments};
 use crate::state::State;
 use crate::verifier::{KnownEnd, Verifier};
 
@@ -26,6 +26,7 @@ pub(crate) const BATCH_OVERHEAD_BYTES: usize = batch::HEADER_BYTES + BLOCK_BYTES
 /// block.
 pub(crate) const LAST_BATCH_OVERHEAD_BYTES: usize = batch::HEADER_BYTES + batch::ALIGN_BYTES as usize;
 
+/// The writing end of an open log.
 pub(crate) struct Writer {
     pub(crate) segments: Segments,
     /// The log's metadata after all records added so far, including those that are not durable yet.
@@ -40,7 +41,9 @@ pub(crate) struct Writer {
     dirty: bool,
     /// The batch being built: either empty, or space for the header followed by encoded records.
     buffer: Vec<u8>,
+    /// The sequence number of the next batch.
     next_batch: u64,
+    /// The end of the log, shared with its verifiers.
     known_end: Arc<KnownEnd>,
     /// The handle for the next segment after those already prepared, which another thread may be creating.
     next: Option<NextSegment>,
@@ -62,12 +65,14 @@ impl Writer {
         next_batch: u64,
     ) -> Writer {
         active.file.prefer_direct();
+
         let synced = Position { segment: active.header.sequence, offset: end };
         let end = if end.is_multiple_of(BLOCK_BYTES as u64) { end } else { active.header.len_bytes };
         let known_end = Arc::new(KnownEnd {
             unsynced_batch: AtomicU64::new(next_batch),
             newest_segment: AtomicU64::new(segments.next_sequence(&active) - 1),
         });
+
         Writer {
             segments,
             state,
@@ -96,6 +101,7 @@ impl Writer {
         self.failure.as_deref()
     }
 
+    /// Returns an error if an earlier failure has made the log unusable.
     pub(crate) fn check(&self) -> Result<(), LogError> {
         match &self.failure {
             Some(why) => Err(LogError::Poisoned(why.clone())),
@@ -132,19 +138,23 @@ impl Writer {
     pub(crate) fn push(&mut self, record: &Record<'_>) -> Result<(), LogError> {
         let bytes = record.encoded_bytes();
         self.begin_batch();
-        if self.buffer.len() > batch::HEADER_BYTES
-            && self.buffer.len() + bytes > self.segments.config.batch_bytes_max()
-        {
+
+        // Limit the size of the batch. A record that exceeds the limit by itself gets its own batch.
+        let has_records = self.buffer.len() > batch::HEADER_BYTES;
+        if has_records && self.buffer.len() + bytes > self.segments.config.batch_bytes_max() {
             self.write_out()?;
             self.begin_batch();
         }
+
+        // A batch never spans segments, so continue in the next one if the record does not fit.
         while !self.fits(bytes) {
             self.write_out()?;
-            let counted = !matches!(record, Record::Entry(_)) || !self.segments.prepared.is_empty();
-            debug_assert!(counted, "no space was reserved for an entry of {bytes} bytes");
+            let has_space = !matches!(record, Record::Entry(_)) || !self.segments.prepared.is_empty();
+            debug_assert!(has_space, "no space was reserved for an entry of {bytes} bytes");
             self.roll()?;
             self.begin_batch();
         }
+
         record.encode(&mut self.buffer);
         if let Err(why) = self.state.apply(record) {
             panic!("inconsistent record appended to the log: {why}");
@@ -152,15 +162,22 @@ impl Writer {
         Ok(())
     }
 
+    /// Starts a batch in the buffer, unless one is already being built.
     fn begin_batch(&mut self) {
-        if self.buffer.is_empty() {
-            self.buffer.resize(batch::HEADER_BYTES, 0);
-            if self.end == segment::HEADER_BYTES {
-                self.state.base().encode(&mut self.buffer);
-            }
+        if !self.buffer.is_empty() {
+            return;
+        }
+
+        // Leave space for the header, which `write_out` fills in.
+        self.buffer.resize(batch::HEADER_BYTES, 0);
+
+        // A segment starts with a summary of all earlier records, so that older segments can be removed.
+        if self.end == segment::HEADER_BYTES {
+            self.state.base().encode(&mut self.buffer);
         }
     }
 
+    /// Returns whether the current batch would still fit into the active segment with `bytes` more.
     fn fits(&self, bytes: usize) -> bool {
         let batch_bytes = ((self.buffer.len() + bytes) as u64).next_multiple_of(batch::ALIGN_BYTES);
         self.end + batch_bytes <= self.active.header.len_bytes
@@ -178,18 +195,23 @@ impl Writer {
             self.buffer.clear();
             return Ok(());
         }
+
+        // The header records how far the log is durable at this moment. Recovery uses that to tell corruption
+        // from a torn tail.
         let header = BatchHeader {
             salt: self.active.header.salt,
             sequence: self.next_batch,
             offset: self.end,
             synced: self.synced,
         };
-        batch::seal(&mut self.buffer, &header, (self.active.header.len_bytes - self.end) as usize);
-        let bytes = self.buffer.len() as u64;
+        let left_bytes = (self.active.header.len_bytes - self.end) as usize;
+        batch::seal(&mut self.buffer, &header, left_bytes);
+
         let written =
             self.active.file.write_all_at(&self.buffer, self.end).context("write", &self.active.path);
         self.poison_on_error(written)?;
-        self.end += bytes;
+
+        self.end += self.buffer.len() as u64;
         self.next_batch += 1;
         self.dirty = true;
         self.buffer.clear();
@@ -197,14 +219,19 @@ impl Writer {
         Ok(())
     }
 
+    /// Makes the batches that have been written to the active segment durable.
     fn sync_active(&mut self) -> Result<(), LogError> {
-        if self.dirty {
-            let synced = self.active.file.sync_data().context("sync", &self.active.path);
-            self.poison_on_error(synced)?;
-            self.dirty = false;
-            self.synced = Position { segment: self.active.header.sequence, offset: self.end };
-            self.known_end.unsynced_batch.store(self.next_batch, Ordering::Release);
+        if !self.dirty {
+            return Ok(());
         }
+
+        // A failed sync is never retried, because the kernel may have dropped the data (hazard 38).
+        let synced = self.active.file.sync_data().context("sync", &self.active.path);
+        self.poison_on_error(synced)?;
+
+        self.dirty = false;
+        self.synced = Position { segment: self.active.header.sequence, offset: self.end };
+        self.known_end.unsynced_batch.store(self.next_batch, Ordering::Release);
         Ok(())
     }
 
@@ -218,6 +245,7 @@ impl Writer {
     /// first.
     fn roll(&mut self) -> Result<(), LogError> {
         self.sync_active()?;
+
         if self.segments.prepared.is_empty() {
             // A write of entries has prepared its segments in advance (`reserve_space`), and other records
             // use the segment reserved for a full disk. If that reserve is gone too, part of a write may
@@ -229,6 +257,7 @@ impl Writer {
             });
             self.poison_on_error(prepared)?;
         }
+
         let Some(mut next) = self.segments.prepared.pop_front() else {
             unreachable!("no segment is prepared behind {:x}", self.active.header.sequence)
         };
@@ -242,11 +271,14 @@ impl Writer {
     /// Moves on to a segment that did not exist before. All records added so far must be durable.
     pub(crate) fn abandon_segments(&mut self) -> Result<(), LogError> {
         self.segments.forget_deleted()?;
+
         if self.next.is_some() {
             // The segment that is being created in the background may already be among the damaged files.
             self.prepare(Purpose::Entries)?;
         }
         self.prepare(Purpose::Entries)?;
+
+        // Sequence numbers must have no gap, so pass through every prepared segment to reach the new one.
         while !self.segments.prepared.is_empty() {
             self.roll()?;
             // Recovery stops at a segment without batches.
@@ -269,29 +301,37 @@ impl Writer {
     ) -> Result<(), LogError> {
         let reserved = self.segments.make_reserve();
         self.poison_on_error(reserved)?;
+
+        // Assume that every batch starts with a base record, and that every segment ends with a padded batch.
         let base_bytes = self.state.base().encoded_bytes() + membership_bytes;
+        let empty_batch_bytes = batch::HEADER_BYTES + base_bytes;
         let slack_bytes = (base_bytes + LAST_BATCH_OVERHEAD_BYTES) as u64;
         let batch_bytes_max = self.segments.config.batch_bytes_max();
-        let mut left = self.active_bytes_left().saturating_sub(slack_bytes);
-        let mut batch_bytes = batch::HEADER_BYTES + base_bytes + self.buffer.len();
-        let mut prepared = 0;
+
+        let mut left_bytes = self.active_bytes_left().saturating_sub(slack_bytes);
+        let mut batch_bytes = empty_batch_bytes + self.buffer.len();
+        let mut segments_used = 0;
         for record_bytes in records_bytes {
-            let mut bytes = record_bytes;
+            // A record that starts a new batch also pays for a header and the previous batch's padding.
+            let mut needed_bytes = record_bytes;
             batch_bytes += record_bytes;
             if batch_bytes > batch_bytes_max {
-                bytes += BATCH_OVERHEAD_BYTES;
-                batch_bytes = batch::HEADER_BYTES + base_bytes + record_bytes;
+                needed_bytes += BATCH_OVERHEAD_BYTES;
+                batch_bytes = empty_batch_bytes + record_bytes;
             }
-            while bytes as u64 > left {
-                if prepared == self.segments.prepared.len() {
+
+            // A record that does not fit starts the next segment, which may have to be created first.
+            while needed_bytes as u64 > left_bytes {
+                if segments_used == self.segments.prepared.len() {
                     self.prepare(Purpose::Entries)?;
                 }
-                left = self.segments.prepared[prepared].capacity_bytes().saturating_sub(slack_bytes);
-                bytes = record_bytes;
-                batch_bytes = batch::HEADER_BYTES + base_bytes + record_bytes;
-                prepared += 1;
+                left_bytes =
+                    self.segments.prepared[segments_used].capacity_bytes().saturating_sub(slack_bytes);
+                segments_used += 1;
+                needed_bytes = record_bytes;
+                batch_bytes = empty_batch_bytes + record_bytes;
             }
-            left -= bytes as u64;
+            left_bytes -= needed_bytes as u64;
         }
         Ok(())
     }
@@ -299,22 +339,25 @@ impl Writer {
     /// Adds one empty segment to the log in advance, using the segment created in the background if one was
     /// requested.
     fn prepare(&mut self, purpose: Purpose) -> Result<(), LogError> {
-        let made = match self.next.take().and_then(|next| next.finish()) {
+        let from_background = self.next.take().and_then(|next| next.finish());
+        let made = match from_background {
             // If background segment creation found the disk full, try again: space may have been freed, and
             // control records such as votes can use the reserve segment.
             None | Some(Err(LogError::Full { .. })) => self.plan(purpose).make_live(),
             Some(made) => made,
         };
-        self.add(made)
+        self.add_prepared(made)
     }
 
     /// Returns a handle for creating the next segment in the background, or `None` if that segment exists or
     /// has already been requested.
     pub(crate) fn next_segment(&mut self) -> Result<Option<NextSegment>, LogError> {
+        // Collect the previously requested segment, if it is finished.
         if let Some(made) = self.next.as_ref().and_then(NextSegment::take_made) {
             self.next = None;
-            self.add(made)?;
+            self.add_prepared(made)?;
         }
+
         if self.next.is_some() || !self.segments.prepared.is_empty() {
             return Ok(None);
         }
@@ -322,12 +365,14 @@ impl Writer {
         Ok(self.next.clone())
     }
 
-    fn plan(&mut self, purpose: Purpose) -> Plan {
+    /// Plans the segment that follows the active and the prepared ones.
+    fn plan(&mut self, purpose: Purpose) -> SegmentPlan {
         let sequence = self.segments.next_sequence(&self.active);
         self.segments.plan(sequence, self.segments.config.segment_bytes, purpose)
     }
 
-    fn add(&mut self, made: Result<Segment, LogError>) -> Result<(), LogError> {
+    /// Queues a newly created segment behind the active one, or handles the failure to create it.
+    fn add_prepared(&mut self, made: Result<Segment, LogError>) -> Result<(), LogError> {
         let segment = self.poison_on_error(made)?;
         self.known_end.newest_segment.store(segment.header.sequence, Ordering::Release);
         self.segments.prepared.push_back(segment);
@@ -337,9 +382,12 @@ impl Writer {
     /// Recycles or deletes the oldest segments whose entries are all no longer needed. All records added so
     /// far must be durable.
     pub(crate) fn retire(&mut self) -> Result<(), LogError> {
+        // A power loss could undo a release that is not durable, and its entries would then be missing.
         assert!(self.buffer.is_empty() && !self.dirty, "segments retire before a sync");
+
         while let Some(extent) = self.state.removable() {
-            let retired = if extent.sequence < self.recyclable_from {
+            let may_be_damaged = extent.sequence < self.recyclable_from;
+            let retired = if may_be_damaged {
                 self.segments.delete(extent.sequence)
             } else {
                 self.segments.retire(extent.sequence, extent.len_bytes)

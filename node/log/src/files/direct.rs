@@ -37,8 +37,10 @@ impl Direct {
     /// Fills `bytes` from `offset` with direct I/O. Returns `false` if that is not possible, in which case
     /// the caller must repeat the whole read through the page cache.
     pub(super) fn read_exact_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<bool> {
+        // Direct I/O needs aligned memory, so read each piece into an aligned part of a bounce buffer.
         let mut memory = vec![0; PIECE_BYTES + MEMORY_ALIGN_BYTES];
         let start = memory.as_ptr().align_offset(MEMORY_ALIGN_BYTES);
+
         for (piece, at) in bytes.chunks_mut(PIECE_BYTES).zip((offset..).step_by(PIECE_BYTES)) {
             let aligned = &mut memory[start..start + piece.len()];
             match self.file.read_exact_at(aligned, at) {
@@ -70,12 +72,15 @@ impl Direct {
         if !whole_blocks || self.unsupported.load(Ordering::Relaxed) {
             return Ok(false);
         }
+
+        // A `Vec<u8>` has no alignment, so allocate extra space and start at its first aligned address.
         let mut memory = self.memory.lock();
         let needed_bytes = bytes.len().min(PIECE_BYTES) + MEMORY_ALIGN_BYTES;
         if memory.len() < needed_bytes {
             memory.resize(needed_bytes, 0);
         }
         let start = memory.as_ptr().align_offset(MEMORY_ALIGN_BYTES);
+
         for (piece, at) in bytes.chunks(PIECE_BYTES).zip((offset..).step_by(PIECE_BYTES)) {
             let aligned = &mut memory[start..start + piece.len()];
             aligned.copy_from_slice(piece);

@@ -77,13 +77,15 @@ impl Disk for RealDisk {
 /// Creates a directory and any missing parents. Calls `sync` on the parent of each new directory to make it
 /// durable.
 fn create_dirs(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    // The last ancestor of a relative path is the empty path, which stands for the current directory.
     let mut missing: Vec<PathBuf> = Vec::new();
-    for ancestor in dir.ancestors().filter(|a| !a.as_os_str().is_empty()) {
+    for ancestor in dir.ancestors().filter(|ancestor| !ancestor.as_os_str().is_empty()) {
         if ancestor.try_exists()? {
             break;
         }
         missing.push(ancestor.to_path_buf());
     }
+
     fs::create_dir_all(dir)?;
     for made in missing.iter().rev() {
         match made.parent() {
@@ -96,17 +98,21 @@ fn create_dirs(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result
 
 impl DiskFile for RealFile {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
-        match &self.direct {
-            Some(direct) if direct.read_exact_at(buf, offset)? => Ok(()),
-            _ => self.file.read_exact_at(buf, offset),
+        if let Some(direct) = &self.direct
+            && direct.read_exact_at(buf, offset)?
+        {
+            return Ok(());
         }
+        self.file.read_exact_at(buf, offset)
     }
 
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        match &self.direct {
-            Some(direct) if direct.write_all_at(buf, offset)? => Ok(()),
-            _ => self.file.write_all_at(buf, offset),
+        if let Some(direct) = &self.direct
+            && direct.write_all_at(buf, offset)?
+        {
+            return Ok(());
         }
+        self.file.write_all_at(buf, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -127,9 +133,12 @@ impl DiskFile for RealFile {
 
     fn allocate_zeroed(&self, len_bytes: u64) -> io::Result<()> {
         // Preallocate the whole file first, so that its blocks are contiguous and a full disk is detected
-        // immediately. Then write zeros: the first write to a block that is only preallocated updates
-        // metadata, which costs a journal commit.
+        // immediately.
         balsa_sys::preallocate(&self.file, len_bytes)?;
+
+        // Then write zeros: the first write to a block that is only preallocated updates metadata, which
+        // costs a journal commit.
+
         let zeros = vec![0; len_bytes.min(1 << 20) as usize];
         let mut offset = 0;
         while offset < len_bytes {

@@ -34,7 +34,8 @@ use std::sync::Arc;
 /// A simulated disk. Clones are handles to the same disk; [`SimDisk::fork`] makes a copy.
 #[derive(Clone, Default)]
 pub struct SimDisk {
-    // A std mutex is sufficient, because it is held only during a disk operation and never across an await.
+    // A blocking mutex is sufficient, because it is held only during a disk operation and never across an
+    // await.
     state: Arc<Mutex<State>>,
 }
 
@@ -79,8 +80,13 @@ impl SimDisk {
     /// faults, and its counters start at 0. Blocks are shared copy-on-write.
     pub fn fork(&self) -> SimDisk {
         let state = self.lock();
+
+        // Open handles refer to the original disk.
         let mut files = state.files.clone();
-        files.values_mut().for_each(|file| file.handles = 0);
+        for file in files.values_mut() {
+            file.handles = 0;
+        }
+
         let copy = State {
             names: state.names.clone(),
             files,
@@ -116,6 +122,7 @@ impl SimDisk {
         let mut state = self.lock();
         state.generation += 1;
         state.faults.halted = false;
+
         state.names.power_loss(random);
         for file in state.files.values_mut() {
             file.image.power_loss(random);
@@ -357,27 +364,34 @@ impl DiskFile for SimFile {
 
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.lock()?;
-        let allowed = state.faults.before(OpKind::Write, &self.path, buf.len());
-        let wanted = match allowed {
+        let outcome = state.faults.before(OpKind::Write, &self.path, buf.len());
+
+        // A failed write stores nothing, unless it is torn.
+        let stored = match outcome {
             Ok(()) => buf,
-            Err(_) => &buf[..state.faults.torn_bytes.take().unwrap_or(0).min(buf.len())],
+            Err(_) => {
+                let torn_bytes = state.faults.torn_bytes.take().unwrap_or(0);
+                &buf[..torn_bytes.min(buf.len())]
+            }
         };
-        if !wanted.is_empty() {
-            state.check_capacity(self.inode, offset + wanted.len() as u64)?;
-            self.image(&mut state)?.write(wanted, offset);
+        if !stored.is_empty() {
+            state.check_capacity(self.inode, offset + stored.len() as u64)?;
+            self.image(&mut state)?.write(stored, offset);
         }
-        allowed
+        outcome
     }
 
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.lock()?;
-        let allowed = state.faults.before(OpKind::Sync, &self.path, 0);
-        if allowed.is_ok() {
+        let outcome = state.faults.before(OpKind::Sync, &self.path, 0);
+
+        // A stopped process never issued the sync, so its data stays unsynced instead of being lost.
+        if outcome.is_ok() {
             self.image(&mut state)?.sync();
         } else if !state.faults.halted {
             self.image(&mut state)?.fail_sync();
         }
-        allowed
+        outcome
     }
 
     fn len_bytes(&self) -> io::Result<u64> {

@@ -111,6 +111,8 @@ impl Faults {
             _ => {}
         }
         let number = counters.total;
+
+        // A halt fails this operation and all later ones.
         if self.halt_at.is_some_and(|at| number >= at) {
             self.halt_at = None;
             self.halted = true;
@@ -118,10 +120,12 @@ impl Faults {
         if self.halted {
             return Err(io::Error::other("simulated: the process has stopped"));
         }
+
         if self.fail_at == Some(number) {
             self.fail_at = None;
             return Err(io::Error::other("simulated: this call fails"));
         }
+
         let Some(hook) = &mut self.hook else { return Ok(()) };
         match hook(&Op { kind, path, bytes, number }) {
             Fault::None => Ok(()),

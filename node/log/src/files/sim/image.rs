@@ -21,8 +21,10 @@ pub(super) struct Image {
     /// The file's current contents, including unsynced writes.
     blocks: Vec<Block>,
     len_bytes: u64,
+    /// The file's length at the last sync.
     durable_len_bytes: u64,
     charged_bytes: u64,
+    /// The blocks that have been written since the last sync, by block number.
     unsynced: BTreeMap<usize, Unsynced>,
     /// Blocks whose sync failed. They stay non-durable, even after later syncs, until they are written again.
     lost: BTreeMap<usize, Unsynced>,
@@ -39,15 +41,22 @@ struct Unsynced {
 }
 
 impl Unsynced {
-    /// Returns the block's contents after a power loss, given its current contents `now`.
-    fn left(mut self, now: Block, random: &mut impl FnMut() -> u64) -> Block {
-        let draw = random();
-        let may_tear = self.in_part || self.versions.iter().any(|version| *version != now);
-        self.versions.push(now);
+    /// Returns the block's contents after a power loss, given its `current` contents.
+    fn after_power_loss(mut self, current: Block, random: &mut impl FnMut() -> u64) -> Block {
+        // A whole block that was rewritten with identical contents cannot tear.
+        let may_tear = self.in_part || self.versions.iter().any(|version| *version != current);
+        self.versions.push(current);
         let count = self.versions.len();
-        if !may_tear || draw >> 62 != 1 {
+
+        // The two highest bits of the random number decide whether the block tears. If it does not, the low
+        // half picks the version that survives.
+        let draw = random();
+        let tears = may_tear && draw >> 62 == 1;
+        if !tears {
             return self.versions.swap_remove(draw as u32 as usize % count);
         }
+
+        // Each sector of a torn block comes from any version, or is garbage.
         let mut torn = [0; BLOCK_BYTES];
         for (at, sector) in torn.chunks_mut(SECTOR_BYTES).enumerate() {
             let draw = random();
@@ -134,23 +143,28 @@ impl Image {
 
     pub(super) fn power_loss(&mut self, random: &mut impl FnMut() -> u64) {
         for (at, unsynced) in std::mem::take(&mut self.unsynced) {
-            let left = unsynced.left(self.block(at), random);
-            self.put_block(at, left);
+            let block = unsynced.after_power_loss(self.block(at), random);
+            self.put_block(at, block);
         }
+
+        // A block whose sync failed never reached the disk.
         for (at, lost) in std::mem::take(&mut self.lost) {
             if let Some(durable) = lost.versions.into_iter().next() {
                 self.put_block(at, durable);
             }
         }
-        if self.len_bytes != self.durable_len_bytes && random().is_multiple_of(2) {
-            let (from, to) = (self.durable_len_bytes, self.len_bytes);
-            if from < to {
-                self.zero(from, to);
+
+        // An unsynced change of the length is kept or lost, independently of the blocks.
+        let loses_length = self.len_bytes != self.durable_len_bytes && random().is_multiple_of(2);
+        if loses_length {
+            if self.durable_len_bytes < self.len_bytes {
+                self.zero(self.durable_len_bytes, self.len_bytes);
             }
-            self.len_bytes = from;
+            self.len_bytes = self.durable_len_bytes;
         }
         self.durable_len_bytes = self.len_bytes;
         self.charged_bytes = self.charged_bytes.min(self.len_bytes);
+
         // Clear any torn bytes past the end of the file, because a real file system returns zeros there when
         // the file grows.
         self.blocks.resize((self.len_bytes as usize).div_ceil(BLOCK_BYTES), None);
@@ -161,7 +175,10 @@ impl Image {
         if offset >= self.len_bytes {
             return;
         }
-        let (at, within) = (offset as usize / BLOCK_BYTES, offset as usize % BLOCK_BYTES);
+        let at = offset as usize / BLOCK_BYTES;
+        let within = offset as usize % BLOCK_BYTES;
+
+        // Flip the bit in the block's earlier versions too, so that no power loss can undo it.
         let past = [&mut self.unsynced, &mut self.lost].into_iter().filter_map(|blocks| blocks.get_mut(&at));
         let versions = past.flat_map(|unsynced| &mut unsynced.versions);
         for block in versions.chain([&mut self.blocks[at]]) {
@@ -180,19 +197,23 @@ impl Image {
 
     /// Saves the current version of each block in a byte range that is about to be overwritten.
     fn remember(&mut self, begin: u64, end: u64) {
-        let (begin, end) = (begin as usize, end as usize);
+        let begin = begin as usize;
+        let end = end as usize;
+
         // A write that reaches the end of the file counts as overwriting the file's whole last block, not
         // just part of it.
         let covered = if end as u64 >= self.len_bytes { end.next_multiple_of(BLOCK_BYTES) } else { end };
+
         for at in begin / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES) {
-            let now = self.block(at);
+            let current = self.block(at);
+            // Writing a block again after a failed sync lets the next sync make it durable.
             let unsynced = self.unsynced.entry(at).or_insert_with(|| {
                 let mut lost = self.lost.remove(&at).unwrap_or_default();
                 lost.versions.truncate(VERSIONS_MAX - 1);
                 lost
             });
             if unsynced.versions.len() < VERSIONS_MAX {
-                unsynced.versions.push(now);
+                unsynced.versions.push(current);
             }
             unsynced.in_part |= begin > at * BLOCK_BYTES || covered < (at + 1) * BLOCK_BYTES;
         }
@@ -222,7 +243,9 @@ impl Image {
     }
 
     fn zero(&mut self, begin: u64, end: u64) {
-        let (mut at, end) = (begin as usize, (end as usize).min(self.blocks.len() * BLOCK_BYTES));
+        let end = (end as usize).min(self.blocks.len() * BLOCK_BYTES);
+        let mut at = begin as usize;
+
         while at < end {
             let within = at % BLOCK_BYTES;
             let bytes = (BLOCK_BYTES - within).min(end - at);

@@ -10,7 +10,9 @@ pub(super) struct Names {
     /// The existing directories, which are durable as soon as they are created.
     dirs: BTreeSet<PathBuf>,
     /// Maps each file path that currently exists on the simulated disk, durably or not, to its inode.
-    now: BTreeMap<PathBuf, u64>,
+    visible: BTreeMap<PathBuf, u64>,
+    /// Maps each file path that is sure to survive a power loss, unless a pending change removes it, to its
+    /// inode.
     durable: BTreeMap<PathBuf, u64>,
     /// The unsynced directory changes, in order, that turn the durable file names into the currently visible
     /// ones.
@@ -54,20 +56,20 @@ impl Change {
 
 impl Names {
     pub(super) fn file(&self, path: &Path) -> Option<u64> {
-        self.now.get(path).copied()
+        self.visible.get(path).copied()
     }
 
     pub(super) fn exists(&self, path: &Path) -> bool {
-        self.now.contains_key(path) || self.dirs.contains(path)
+        self.visible.contains_key(path) || self.dirs.contains(path)
     }
 
     pub(super) fn paths(&self) -> Vec<PathBuf> {
-        self.now.keys().cloned().collect()
+        self.visible.keys().cloned().collect()
     }
 
     pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         self.check_dir(dir)?;
-        let all = self.now.keys().chain(&self.dirs);
+        let all = self.visible.keys().chain(&self.dirs);
         let mut names: Vec<String> = all
             .filter(|path| path.parent() == Some(dir))
             .filter_map(|path| Some(path.file_name()?.to_str()?.to_string()))
@@ -89,7 +91,7 @@ impl Names {
     }
 
     pub(super) fn create_durable(&mut self, path: &Path, inode: u64) {
-        self.now.insert(path.to_path_buf(), inode);
+        self.visible.insert(path.to_path_buf(), inode);
         self.durable.insert(path.to_path_buf(), inode);
     }
 
@@ -117,7 +119,7 @@ impl Names {
 
     pub(super) fn create_dir_all(&mut self, dir: &Path) -> io::Result<()> {
         for ancestor in dir.ancestors() {
-            if self.now.contains_key(ancestor) {
+            if self.visible.contains_key(ancestor) {
                 return Err(io::ErrorKind::NotADirectory.into());
             }
         }
@@ -139,24 +141,25 @@ impl Names {
 
     pub(super) fn power_loss(&mut self, random: &mut impl FnMut() -> u64) {
         for change in std::mem::take(&mut self.pending) {
-            if !random().is_multiple_of(2) {
+            let survives = !random().is_multiple_of(2);
+            if survives {
                 change.apply(&mut self.durable);
             }
         }
-        self.now = self.durable.clone();
+        self.visible = self.durable.clone();
     }
 
-    /// Returns the inodes that have a name now, or could have one after a power loss.
+    /// Returns the inodes that have a visible name, or could have one after a power loss.
     pub(super) fn reachable(&self) -> BTreeSet<u64> {
         let pending = self.pending.iter().filter_map(|change| match change {
             Change::Create { inode, .. } | Change::Rename { inode, .. } => Some(*inode),
             Change::Remove { .. } => None,
         });
-        self.now.values().chain(self.durable.values()).copied().chain(pending).collect()
+        self.visible.values().chain(self.durable.values()).copied().chain(pending).collect()
     }
 
     fn change(&mut self, change: Change) {
-        change.clone().apply(&mut self.now);
+        change.clone().apply(&mut self.visible);
         self.pending.push(change);
     }
 
