@@ -327,6 +327,8 @@ pub(super) fn print_applied(output: &Output, put: usize, deleted: usize, revisio
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::value::{json_item, string};
+    use serde_json::value::RawValue;
 
     fn items(items: &[(&str, &str, u64)]) -> Items {
         let item = |(key, value, revision): &(&str, &str, u64)| {
@@ -365,5 +367,75 @@ mod tests {
         };
         assert_eq!(sizes(false), [3, 3, 3, 1 + 127, 128, 45, 1]);
         assert_eq!(sizes(true), [10, 301]);
+    }
+
+    /// Returns the creation of a key with a JSON value of this size.
+    fn creation(key: &str, value_bytes: usize) -> Change {
+        let value = RawValue::from_string("1".repeat(value_bytes)).unwrap();
+        Change { key: key.to_owned(), old: None, new: Some(json_item(key.to_owned(), value)) }
+    }
+
+    fn batch_sizes(changes: &[Change], has_bulk: bool) -> Vec<usize> {
+        into_batches(changes, has_bulk).iter().map(Vec::len).collect()
+    }
+
+    #[test]
+    fn a_batch_is_split_only_beyond_its_number_of_changes() {
+        for (has_bulk, limit) in [(false, TXN_OPS_MAX), (true, bulk::CHANGES_MAX)] {
+            let changes = Vec::from_iter((0..=limit).map(|_| creation("k", 1)));
+            assert_eq!(batch_sizes(&changes[..limit], has_bulk), [limit]);
+            assert_eq!(batch_sizes(&changes, has_bulk), [limit, 1]);
+        }
+    }
+
+    #[test]
+    fn a_batch_is_split_only_beyond_its_size() {
+        let text = || {
+            let item = json_item("t".to_owned(), string("abc").unwrap());
+            let new = Some(Item { content_type: Some("a/b".to_owned()), ..item });
+            Change { key: "t".to_owned(), old: None, new }
+        };
+
+        // Only a bulk write counts the keys and the content type.
+        for (has_bulk, value_bytes_max) in [
+            (false, TXN_BYTES_MAX - "abc".len()),
+            (true, bulk::BYTES - ["k", "t", "a/b", "abc"].concat().len()),
+        ] {
+            assert_eq!(batch_sizes(&[creation("k", value_bytes_max), text()], has_bulk), [2]);
+            assert_eq!(batch_sizes(&[creation("k", value_bytes_max + 1), text()], has_bulk), [1, 1]);
+        }
+    }
+
+    #[test]
+    fn the_change_that_starts_a_batch_counts_towards_its_size() {
+        let changes = [1, TXN_BYTES_MAX, 1, 1].map(|bytes| creation("k", bytes));
+        assert_eq!(batch_sizes(&changes, false), [1, 1, 2]);
+    }
+
+    #[test]
+    fn only_a_put_that_keeps_a_lease_needs_its_own_transaction() {
+        let leased = Item { lease: Some(7), ..json_item("k".to_owned(), Box::default()) };
+        let put = [Change { old: Some(leased.clone()), ..creation("k", 1) }, creation("other", 1)];
+        let deletion = [Change { key: "k".to_owned(), old: Some(leased), new: None }, creation("other", 1)];
+
+        assert_eq!(batch_sizes(&put, false), [1, 1]);
+        assert_eq!(batch_sizes(&put, true), [2]);
+        assert_eq!(batch_sizes(&deletion, false), [2]);
+    }
+
+    #[test]
+    fn another_content_type_or_other_bytes_are_a_change() {
+        let item = |content_type: &str, encoded: &str| {
+            let item = Item {
+                value: None,
+                value_base64: Some(encoded.to_owned()),
+                content_type: Some(content_type.to_owned()),
+                ..json_item("k".to_owned(), Box::default())
+            };
+            Items::from([("k".to_owned(), item)])
+        };
+        assert!(changes(item("a/b", "/w=="), item("a/b", "/w==")).is_empty());
+        assert_eq!(changes(item("a/b", "/w=="), item("a/c", "/w==")).len(), 1);
+        assert_eq!(changes(item("a/b", "/w=="), item("a/b", "/g==")).len(), 1);
     }
 }

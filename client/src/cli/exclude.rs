@@ -153,3 +153,73 @@ fn globs(text: &str) -> Vec<Pattern> {
     let literal = Vec::from_iter(String::from_iter(characters).split('*').map(Pattern::escape)).join("*");
     [text, &literal].into_iter().flat_map(Pattern::new).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::value::json_item;
+    use serde_json::value::RawValue;
+
+    fn excluding(prefix: &str, pattern: &str) -> Exclusions {
+        Exclusions::new(prefix, &[pattern.to_owned()]).unwrap()
+    }
+
+    fn item(json: &str) -> Item {
+        json_item("app/db".to_owned(), RawValue::from_string(json.to_owned()).unwrap())
+    }
+
+    #[test]
+    fn a_pattern_covers_a_key_in_each_of_its_spellings_and_no_neighbour() {
+        for (prefix, pattern, key, is_covered) in [
+            ("app/", "db", "app/db", true),
+            ("app/", "./db/", "app/db/host", true),
+            ("app/", "db", "app/db2", false),
+            ("app/", "db", "app/x/db", false),
+            ("app/", "db", "db", false),
+            ("app", "db", "app/db", true),
+            ("app/", "app/db", "app/db", true),
+            ("/app/", "/app/db", "/app/db", true),
+            ("app/", "a*", "app/db", false),
+            ("app/", "db[12]", "app/db1", true),
+            ("app/", "db[12]", "app/db[12]", true),
+            ("app/", "d**", "app/db", true),
+        ] {
+            assert_eq!(excluding(prefix, pattern).covers_key(key), is_covered, "{pattern} and {key}");
+        }
+    }
+
+    #[test]
+    fn an_empty_pattern_is_rejected() {
+        for pattern in ["", "/", "./"] {
+            assert!(Exclusions::new("app/", &[pattern.to_owned()]).is_err(), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn a_field_that_a_pattern_refers_to_is_neither_lost_nor_shown() {
+        let old = item(r#"{"host":1,"password":1}"#);
+        let change_to =
+            |json| [Change { key: old.key.clone(), old: Some(old.clone()), new: Some(item(json)) }];
+
+        for pattern in ["db/password", "app/db/password", "db.password", ".db.password"] {
+            let excluded = excluding("app/", pattern);
+            assert!(excluded.check(&change_to(r#"{"host":2,"password":1}"#)).is_ok(), "{pattern}");
+            assert!(excluded.check(&change_to(r#"{"host":1,"password":2}"#)).is_err(), "{pattern}");
+            assert!(excluded.check(&change_to(r#"{"host":1}"#)).is_err(), "{pattern}");
+
+            assert!(excluded.hides("app/db", [Some(&old), None]), "{pattern}");
+            assert!(excluded.hides("app/db", [None, Some(&old)]), "{pattern}");
+            assert!(!excluded.hides("app/db", [Some(&item(r#"{"host":1}"#)), None]), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn dots_stand_for_slashes_only_if_the_pattern_is_no_name_of_its_own() {
+        let excluded = excluding("app/", "db.password");
+        assert!(excluded.referring_to("app/db/password").is_some());
+        assert!(excluded.covers_name("db.password"));
+        assert!(excluded.referring_to("app/db/password").is_none());
+
+        assert!(excluding("app/", ".env").referring_to("app/env").is_none());
+    }
+}

@@ -222,3 +222,49 @@ fn warn_about_entries(output: &Output, prefix: &str, now: &Items, wanted: &Items
 fn is_json_string(item: &Item) -> bool {
     item.content_type.is_none() && item.value.as_ref().is_some_and(|value| value.get().starts_with('"'))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a plan that deletes some of the keys `0` to `3`, or other keys, which have a lease.
+    fn deleting(keys: &[&str]) -> Plan {
+        let deletion = |key: &&str| Change { key: (*key).to_owned(), old: None, new: None };
+        Plan {
+            prefix: String::new(),
+            revision: 1,
+            unleased: (0..4).map(|key| (key.to_string(), 1)).collect(),
+            changes: keys.iter().map(deletion).collect(),
+            excluded: Exclusions::new("", &[]).unwrap(),
+            may_lose_secrets: false,
+            source_hazards: Vec::new(),
+        }
+    }
+
+    fn hazards_of(plan: &Plan) -> Vec<Hazard> {
+        plan.hazards().into_iter().map(|(hazard, _)| hazard).collect()
+    }
+
+    #[test]
+    fn deleting_more_than_half_of_the_unleased_keys_is_a_hazard() {
+        assert!(hazards_of(&deleting(&["0", "1"])).is_empty());
+        assert!(hazards_of(&deleting(&["0", "1", "leased"])).is_empty());
+        assert_eq!(hazards_of(&deleting(&["0", "1", "2"])), [Hazard::MassDelete]);
+    }
+
+    #[test]
+    fn only_an_empty_file_implies_the_deletion_and_hides_the_values() {
+        let with =
+            |hazard| Plan { source_hazards: vec![(hazard, String::new())], ..deleting(&["0", "1", "2"]) };
+        assert_eq!(hazards_of(&with(Hazard::EmptyFile)), [Hazard::EmptyFile]);
+        assert_eq!(hazards_of(&with(Hazard::Encrypted)), [Hazard::Encrypted, Hazard::MassDelete]);
+
+        assert!(with(Hazard::EmptyFile).lacks_input());
+        assert!(!with(Hazard::Encrypted).lacks_input());
+    }
+
+    #[test]
+    fn a_blank_overlay_that_loses_values_hides_them() {
+        assert!(Plan { may_lose_secrets: true, ..deleting(&[]) }.lacks_input());
+    }
+}

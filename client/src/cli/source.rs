@@ -2,6 +2,8 @@
 
 mod blank;
 mod directory;
+#[cfg(test)]
+mod tests;
 mod unfinished;
 
 pub(super) use blank::blank_overlay_hazard;

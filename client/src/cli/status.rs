@@ -384,4 +384,52 @@ mod tests {
         };
         assert_eq!(best(&[1, 0, 2].map(waiting)).unwrap().state.slot, 0);
     }
+
+    #[test]
+    fn a_removed_node_ranks_last_even_with_a_leader_and_a_higher_term() {
+        for leader in [None, Some("leader")] {
+            let responses = [
+                report("member", "running", "follower", 1, None),
+                report("removed", "removed", "follower", 9, leader),
+            ];
+            assert_eq!(best(&responses).unwrap().state.node.as_deref(), Some("member"));
+        }
+    }
+
+    #[test]
+    fn only_a_running_member_of_the_same_cluster_adds_findings() {
+        const CODE: &str = "BalsaQuotaFilling";
+        let with_finding = |mut status: NodeStatus, findings: serde_json::Value| {
+            status.raw = json!({
+                "verdict": { "tone": "good", "title": "", "text": "" },
+                "findings": findings, "standing": [], "keys": 0, "oldest_revision": 0,
+            });
+            status
+        };
+        let leader = with_finding(report("leader", "running", "leader", 1, Some("leader")), json!([]));
+
+        for (phase, cluster, is_added) in
+            [("running", "c", true), ("removed", "c", false), ("running", "d", false)]
+        {
+            let finding =
+                json!({ "code": CODE, "tone": "warning", "slots": [], "sentence": "", "steps": [] });
+            let mut other = with_finding(report("other", phase, "follower", 1, None), json!([finding]));
+            other.state.cluster = Some(cluster.to_owned());
+
+            let (_, findings) = merged_verdict(&leader, &[other], &Backups::new());
+            assert_eq!(findings.iter().any(|finding| finding.code == CODE), is_added, "{phase} in {cluster}");
+        }
+    }
+
+    #[test]
+    fn only_a_running_member_reports_its_backups_and_its_wait() {
+        for (phase, is_reported) in [("running", true), ("removed", false)] {
+            let mut status = report("node", phase, "follower", 1, None);
+            status.state.waiting_for = Some("its peers".to_owned());
+            status.raw["backups"] = json!(BackupStatus::default());
+
+            assert_eq!(wait_of(&status).is_some(), is_reported);
+            assert_eq!(backups::of(&status).is_some(), is_reported);
+        }
+    }
 }

@@ -91,3 +91,15 @@ impl Volume {
         copies * self.bytes + self.keys * KEY_OVERHEAD_BYTES
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_small_values_count_twice() {
+        let stored = |bytes| Volume { keys: 1, bytes }.stored_bytes() - KEY_OVERHEAD_BYTES;
+        assert_eq!(stored(SMALL_VALUE_BYTES), 2 * SMALL_VALUE_BYTES);
+        assert_eq!(stored(SMALL_VALUE_BYTES + 1), SMALL_VALUE_BYTES + 1);
+    }
+}

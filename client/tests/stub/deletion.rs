@@ -1,9 +1,12 @@
 //! Tests of range deletions that take several batches.
 
+use crate::command::{DRY_RUN, balsa, node, ok, unreadable};
 use crate::server::{Reply, Stub};
 use crate::{LONG, SHORT, client};
 use balsa_client::ExactlyOnce;
+use balsa_client::wire::bulk;
 use balsa_client::wire::problem::{Code, Outcome};
+use serde_json::json;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
@@ -96,4 +99,42 @@ async fn a_signal_lets_the_current_batch_finish() {
     let kill = format!("kill -TERM {}", command.id().unwrap());
     assert!(Command::new("sh").arg("-c").arg(kill).status().await.unwrap().success());
     assert_exact_undo(command, "2,4").await;
+}
+
+#[tokio::test]
+async fn a_failure_of_the_first_batch_is_certain_only_if_it_was_rejected() {
+    const DELETE: &str = "DELETE /v1/kv";
+    for (prefix, reply, code, requests) in [
+        ("a/", rejection(Code::InvalidParameter), 1, 1),
+        ("a/", unreadable(), 3, 1),
+        ("", last_batch(), 2, 0),
+    ] {
+        let stub = node(bulk::FEATURE_LEVEL).await;
+        stub.route(DELETE, [reply]);
+        let done = balsa(&stub, &format!("delete-prefix {prefix}")).await;
+        assert_eq!((done.code, stub.requests(DELETE).len()), (code, requests), "{done:?}");
+        assert_eq!(done.stderr.contains("more may have been changed"), code == 3, "{done:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_an_undo_of_several_batches_needs_the_reserve() {
+    for (keys, bytes, is_warned) in [
+        (bulk::CHANGES_MAX, 1, false),
+        (bulk::CHANGES_MAX + 1, 1, true),
+        (1, bulk::BYTES, false),
+        (1, bulk::BYTES + 1, true),
+    ] {
+        let space = json!({ "used_bytes": 1, "free_bytes": 100_000_000, "reserve_bytes": 100_000_000 });
+        let total = json!({ "prefix": "a/", "keys": keys, "bytes": bytes, "history_versions": 0, "history_bytes": 0 });
+        let stub = node(bulk::FEATURE_LEVEL).await;
+        stub.route(DRY_RUN, [ok(json!({ "revision": 5, "space": space }))]);
+        stub.route(
+            "GET /v1/usage",
+            [ok(json!({ "revision": 5, "total": total, "folders": [], "more": false }))],
+        );
+
+        let done = balsa(&stub, "delete-prefix a/ --dry-run").await;
+        assert_eq!(done.stderr.contains("will probably not fit"), is_warned, "{keys}, {bytes}: {done:?}");
+    }
 }

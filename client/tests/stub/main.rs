@@ -1,11 +1,16 @@
 //! Tests of the client against scripted stub servers: retries, sessions, leader hints, watches, locks and
 //! write outcomes.
 
+mod apply;
+mod command;
 mod deletion;
 mod exit_codes;
 mod leases;
+mod listings;
 mod mirror;
 mod server;
+mod status;
+mod undo;
 
 use balsa_client::wire::problem::{Code, Outcome};
 use balsa_client::{Cause, Client, ExactlyOnce, WatchError, WatchEvent, WriteError};

@@ -1,5 +1,5 @@
 //! A stub HTTP server that responds from a script, in order. The last reply is repeated for all further
-//! requests.
+//! requests. A route gives some of the requests a script of their own.
 
 use balsa_client::wire::problem::{CONTENT_TYPE, Code, Outcome, Problem};
 use std::sync::{Arc, Mutex};
@@ -85,7 +85,17 @@ pub(crate) struct Stub {
     address: String,
     heads: watch::Sender<Vec<String>>,
     script: Script,
+    routes: Routes,
 }
+
+/// A separate script for the requests that contain `pattern` in their head or body.
+struct Route {
+    pattern: &'static str,
+    replies: Vec<Reply>,
+    requests: Vec<String>,
+}
+
+type Routes = Arc<Mutex<Vec<Route>>>;
 
 /// The stub server's script: the index of the request that gets the first reply, and the list of replies.
 type Script = Arc<Mutex<(usize, Vec<Reply>)>>;
@@ -97,12 +107,30 @@ impl Stub {
         let heads = watch::Sender::new(Vec::new());
         let script = Script::new(Mutex::new((0, script.into())));
         let (seen, followed) = (heads.clone(), script.clone());
+        let routes = Routes::default();
+        let shared_routes = routes.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(talk(stream, followed.clone(), seen.clone()));
+                tokio::spawn(talk(stream, followed.clone(), shared_routes.clone(), seen.clone()));
             }
         });
-        Stub { address, heads, script }
+        Stub { address, heads, script, routes }
+    }
+
+    /// Adds a route, or replaces its replies. Of several routes that match, the oldest responds.
+    pub(crate) fn route(&self, pattern: &'static str, replies: impl Into<Vec<Reply>>) {
+        let route = Route { pattern, replies: replies.into(), requests: Vec::new() };
+        let mut routes = self.routes.lock().unwrap();
+        match routes.iter().position(|old| old.pattern == pattern) {
+            Some(at) => routes[at] = route,
+            None => routes.push(route),
+        }
+    }
+
+    /// Returns the head and body of each request that a route has received.
+    pub(crate) fn requests(&self, pattern: &str) -> Vec<String> {
+        let routes = self.routes.lock().unwrap();
+        routes.iter().find(|route| route.pattern == pattern).unwrap().requests.clone()
     }
 
     /// Replaces the stub server's scripted replies, starting with the next request.
@@ -135,18 +163,19 @@ pub(crate) fn dead_address() -> (Option<TcpSocket>, String) {
     (cfg!(target_os = "linux").then_some(socket), address)
 }
 
-async fn talk(mut stream: TcpStream, script: Script, heads: watch::Sender<Vec<String>>) {
+async fn talk(mut stream: TcpStream, script: Script, routes: Routes, heads: watch::Sender<Vec<String>>) {
     loop {
-        let Some(head) = read_request(&mut stream).await else { return };
+        let Some((head, body)) = read_request(&mut stream).await else { return };
+        let routed = routed_reply(&routes, format!("{head}{body}"));
         let mut number = 0;
         heads.send_modify(|heads| {
             number = heads.len();
             heads.push(head);
         });
-        let reply = {
+        let reply = routed.unwrap_or_else(|| {
             let (first, replies) = &*script.lock().unwrap();
             replies[number.saturating_sub(*first).min(replies.len() - 1)].clone()
-        };
+        });
         let written = match reply {
             Reply::Whole(text) => stream.write_all(text.as_bytes()).await,
             Reply::Late(text, after) => {
@@ -180,7 +209,16 @@ async fn talk(mut stream: TcpStream, script: Script, heads: watch::Sender<Vec<St
     }
 }
 
-async fn read_request(stream: &mut TcpStream) -> Option<String> {
+fn routed_reply(routes: &Routes, request: String) -> Option<Reply> {
+    let mut routes = routes.lock().unwrap();
+    let route = routes.iter_mut().find(|route| request.contains(route.pattern))?;
+    let reply = route.replies[route.requests.len().min(route.replies.len() - 1)].clone();
+    route.requests.push(request);
+    Some(reply)
+}
+
+/// Returns the head and the body of the next request.
+async fn read_request(stream: &mut TcpStream) -> Option<(String, String)> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.ok()?);
@@ -190,5 +228,5 @@ async fn read_request(stream: &mut TcpStream) -> Option<String> {
     let length = length.and_then(|length| length.parse().ok()).unwrap_or(0);
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await.ok()?;
-    Some(head)
+    Some((head, String::from_utf8_lossy(&body).into_owned()))
 }

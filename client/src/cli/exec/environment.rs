@@ -157,3 +157,91 @@ fn reason_to_skip(name: &str, allowed: &[String]) -> Option<&'static str> {
     let is_allowed = allowed.iter().any(|pattern| matches(&pattern.trim().to_ascii_uppercase()));
     (is_protected && !is_allowed).then_some(NOT_ALLOWED)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::args::{Args, Command};
+    use crate::cli::value::{json_item, string};
+    use clap::Parser as _;
+
+    fn folder(prefix: &str, items: &[(&str, &str)]) -> Folder {
+        let item = |(key, value): &(&str, &str)| json_item((*key).to_owned(), string(value).unwrap());
+        Folder { prefix: prefix.to_owned(), items: items.iter().map(item).collect() }
+    }
+
+    fn environment(folders: &[Folder], flags: &str) -> Result<Environment, CliError> {
+        let line = format!("balsa exec a/ {flags} -- true");
+        let Command::Exec(args) = Args::parse_from(line.split_whitespace()).command else {
+            unreachable!("{line}")
+        };
+        Environment::new(folders, &args)
+    }
+
+    fn is_usable(items: &[(&str, &str)]) -> bool {
+        environment(&[folder("a/", items)], "").is_ok()
+    }
+
+    #[test]
+    fn a_later_folder_overrides_a_variable_but_a_key_of_the_same_folder_does_not() {
+        let folders = [folder("a/", &[("db/host", "1"), ("port", "1")]), folder("b/", &[("db.host", "2")])];
+        let variables = environment(&folders, "").unwrap().variables;
+        assert_eq!(variables["DB_HOST"], "2");
+        assert_eq!(variables["PORT"], "1");
+
+        assert!(!is_usable(&[("db/host", "1"), ("db.host", "2")]));
+    }
+
+    #[test]
+    fn only_an_empty_value_with_a_final_slash_is_a_folder_marker() {
+        let folders = [folder("a/", &[("marker/", ""), ("full/", "1"), ("empty", "")])];
+        let variables = environment(&folders, "").unwrap().variables;
+        assert_eq!(Vec::from_iter(variables.into_keys()), ["EMPTY", "FULL_"]);
+    }
+
+    #[test]
+    fn a_protected_variable_is_set_only_if_it_is_allowed() {
+        for (key, flags, is_set) in [
+            ("path", "", false),
+            ("path_style", "", true),
+            ("ld/preload", "", false),
+            ("http_proxy", "--keep-case", false),
+            ("path", "--allow-variable path", true),
+            ("path", "--allow-variable HOME", false),
+            ("ld/preload", "--allow-variable LD_*", true),
+            ("1st", "--allow-variable 1st", false),
+            ("a=b", "", false),
+        ] {
+            // Without any variable, there is no environment.
+            assert_eq!(environment(&[folder("a/", &[(key, "1")])], flags).is_ok(), is_set, "{key} {flags}");
+        }
+    }
+
+    #[test]
+    fn only_a_prefix_that_had_keys_counts_as_emptied() {
+        let with = |second: &[(&str, &str)], third: &[(&str, &str)]| {
+            environment(&[folder("a/", &[("x", "1")]), folder("b/", second), folder("c/", third)], "")
+                .unwrap()
+        };
+        let before = with(&[("x", "2")], &[]);
+        assert!(with(&[("x", "3")], &[]).check_none_emptied(&before).is_ok());
+        assert!(with(&[], &[]).check_none_emptied(&before).is_err());
+    }
+
+    #[test]
+    fn a_variable_may_reach_the_size_limit_but_has_no_nul_byte() {
+        let longest = "x".repeat(VARIABLE_BYTES_MAX - "A=\0".len());
+        assert!(is_usable(&[("a", longest.as_str())]));
+        assert!(!is_usable(&[("ab", longest.as_str())]));
+        assert!(!is_usable(&[("a", "\0")]));
+    }
+
+    #[test]
+    fn all_variables_may_reach_their_size_limit_but_not_exceed_it() {
+        let value = "x".repeat(TOTAL_BYTES_MAX / 8 - "A=\0".len() - size_of::<usize>());
+        for (last, is_accepted) in [("h", true), ("hh", false)] {
+            let items = ["a", "b", "c", "d", "e", "f", "g", last].map(|key| (key, value.as_str()));
+            assert_eq!(is_usable(&items), is_accepted);
+        }
+    }
+}

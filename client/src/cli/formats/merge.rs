@@ -45,3 +45,66 @@ fn merge_fields(base: Vec<Item>, overlay: Vec<Item>, depth: usize) -> anyhow::Re
 fn json_of(item: &Item) -> Option<&str> {
     item.value.as_deref().map(RawValue::get)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::args::FileFormat::{self, Env, Json, Properties, Toml, Yaml};
+    use crate::cli::formats::{DUPLICATE, parse};
+    use std::path::Path;
+
+    fn parsed(text: &str, format: FileFormat) -> Parsed {
+        parse(text, Path::new("-"), Some(format)).unwrap()
+    }
+
+    fn merge_json(base: &str, overlay: &str) -> anyhow::Result<Parsed> {
+        merge(parsed(base, Json), parsed(overlay, Json))
+    }
+
+    #[test]
+    fn only_mappings_are_merged_and_null_removes_a_field() {
+        for (base, overlay, expected) in [
+            (r#"{"a":{"x":1,"y":1},"b":1}"#, r#"{"a":{"z":2,"y":2}}"#, r#"{"a":{"x":1,"y":2,"z":2},"b":1}"#),
+            (r#"{"a":1,"b":1}"#, r#"{"a":null}"#, r#"{"b":1}"#),
+            (r#"{"a":{"x":1,"y":1}}"#, r#"{"a":{"x":null}}"#, r#"{"a":{"y":1}}"#),
+            (r#"{"a":null}"#, r#"{"b":1}"#, r#"{"a":null,"b":1}"#),
+            (r#"{"a":[1]}"#, r#"{"a":{"x":1,"y":null}}"#, r#"{"a":{"x":1}}"#),
+            (r#"{"a":{"x":1}}"#, r#"{"a":[2]}"#, r#"{"a":[2]}"#),
+            (r#"{"a":{"x":1}}"#, r#"{"a":{}}"#, r#"{"a":{"x":1}}"#),
+        ] {
+            assert_eq!(object::join(&merge_json(base, overlay).unwrap().items), expected, "{overlay}");
+        }
+    }
+
+    #[test]
+    fn different_formats_are_merged_only_if_both_are_nested() {
+        let file = |format| match format {
+            Json => parsed(r#"{"a":1}"#, format),
+            Yaml => parsed("a: 1", format),
+            _ => parsed("a=1", format),
+        };
+        for (base, overlay, is_accepted) in [
+            (Env, Env, true),
+            (Json, Yaml, true),
+            (Yaml, Toml, true),
+            (Env, Json, false),
+            (Json, Env, false),
+            (Env, Properties, false),
+        ] {
+            assert_eq!(merge(file(base), file(overlay)).is_ok(), is_accepted, "{base:?}, {overlay:?}");
+        }
+    }
+
+    #[test]
+    fn the_warnings_of_both_files_are_kept() {
+        let merged = merge_json(r#"{"a":1,"a":2}"#, r#"{"b":1,"b":2}"#).unwrap();
+        assert_eq!(merged.warnings[DUPLICATE], ["a", "b"]);
+    }
+
+    #[test]
+    fn an_overlay_may_reach_the_depth_limit_but_not_exceed_it() {
+        let nested = |depth| format!("{}1{}", r#"{"a":"#.repeat(depth), "}".repeat(depth));
+        assert!(merge_json("{}", &nested(DEPTH_MAX)).is_ok());
+        assert!(merge_json("{}", &nested(DEPTH_MAX + 1)).is_err());
+    }
+}

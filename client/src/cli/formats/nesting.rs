@@ -113,3 +113,63 @@ fn ensure_distinct(items: Vec<Item>) -> anyhow::Result<Vec<Item>> {
     }
     Ok(items)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn flattened(json: &str, format: FileFormat) -> anyhow::Result<Vec<String>> {
+        let items = flatten(object::read(json).unwrap(), format, &mut Warnings::new())?;
+        Ok(items.into_iter().map(|item| item.key).collect())
+    }
+
+    fn can_nest(keys: &[&str], format: FileFormat) -> bool {
+        let item = |key: &&str| json_item((*key).to_owned(), Box::default());
+        nest(&Vec::from_iter(keys.iter().map(item)), format).is_ok()
+    }
+
+    #[test]
+    fn only_objects_with_fields_are_split() {
+        let json = r#"{"a":{},"b":["x"],"c":"{\"x\":1}","d":{ "x":1}}"#;
+        assert_eq!(flattened(json, FileFormat::Json).unwrap(), ["a", "b", "c", "d/x"]);
+    }
+
+    #[test]
+    fn two_names_never_become_one_key() {
+        assert!(flattened(r#"{"a":{"b":1},"a/c":2}"#, FileFormat::Json).is_ok());
+        assert!(flattened(r#"{"a":{"b":1},"a/b":2}"#, FileFormat::Json).is_err());
+
+        assert!(can_nest(&["a/b", "a.c"], FileFormat::Properties));
+        assert!(!can_nest(&["a/b", "a.b"], FileFormat::Properties));
+    }
+
+    #[test]
+    fn a_folder_never_replaces_a_key_of_its_name() {
+        assert!(can_nest(&["a/b", "a/c/d"], FileFormat::Json));
+        assert!(!can_nest(&["a/b", "a/b/d"], FileFormat::Json));
+    }
+
+    #[test]
+    fn keys_may_reach_the_depth_limit_but_not_exceed_it() {
+        for (depth, is_accepted) in [(DEPTH_MAX, true), (DEPTH_MAX + 1, false)] {
+            let json = format!("{}1{}", r#"{"a":"#.repeat(depth), "}".repeat(depth));
+            assert_eq!(flattened(&json, FileFormat::Json).is_ok(), is_accepted);
+
+            let key = format!("{}a", "a/".repeat(depth - 1));
+            assert_eq!(can_nest(&[key.as_str()], FileFormat::Json), is_accepted);
+        }
+    }
+
+    #[test]
+    fn flattened_keys_may_reach_the_size_limit_but_not_exceed_it() {
+        // Each of the 64 fields counts its two digits and the name of the object.
+        let fields = Vec::from_iter((10..74).map(|name| format!(r#""{name}":1"#))).join(",");
+        let name_bytes_max = EXPANDED_BYTES_MAX / 64 - 2;
+
+        for (name_bytes, is_accepted) in [(name_bytes_max, true), (name_bytes_max + 1, false)] {
+            let value = RawValue::from_string(format!("{{{fields}}}")).unwrap();
+            let items = vec![json_item("a".repeat(name_bytes), value)];
+            assert_eq!(flatten(items, FileFormat::Json, &mut Warnings::new()).is_ok(), is_accepted);
+        }
+    }
+}
