@@ -133,26 +133,12 @@ impl Builder {
 
     /// Builds the client. It does not connect yet.
     pub fn build(self) -> Result<Client, BuildError> {
-        let mut addresses: Vec<String> = Vec::new();
-        let scheme = match self.endpoints.iter().filter_map(|endpoint| address::without_tls(endpoint)).count()
-        {
-            0 => Scheme::Http,
-            all if all == self.endpoints.len() => {
-                Scheme::encrypted(self.ca.clone()).map_err(SetupError::into_build_error)?
-            }
-            _ => return Err(SetupError::MixedSchemes.into_build_error()),
-        };
-        for endpoint in &self.endpoints {
-            let address = address::with_path(endpoint).map_err(|_| self.invalid(endpoint))?;
-            if !addresses.contains(&address) {
-                addresses.push(address);
-            }
-        }
-        if addresses.is_empty() {
-            return Err(BuildError::NoEndpoint);
-        }
+        let scheme = self.scheme().map_err(SetupError::into_build_error)?;
+        let addresses = self.addresses()?;
         // Start at a random endpoint, so that clients that start together spread over the nodes.
         let start = usize::try_from(random()).unwrap_or(0);
+
+        // The builder's own settings take precedence over the process's defaults and environment.
         let defaults = DEFAULTS.get().filter(|_| !self.is_for_other_cluster);
         let token = match (self.token, self.token_file) {
             (Some(token), _) => Token::given(&token),
@@ -161,6 +147,7 @@ impl Builder {
             (None, None) => Token::from_environment(defaults),
         };
         token.check().map_err(SetupError::into_build_error)?;
+
         let endpoints = Endpoints::new(addresses, start);
         let transport = Transport::new(endpoints, scheme, token, self.timeout, self.exactly_once);
         let mut transport = transport.map_err(SetupError::into_build_error)?;
@@ -170,7 +157,36 @@ impl Builder {
             (None, None) if self.is_for_other_cluster => None,
             (None, None) => set_variable("BALSA_EXPECTED_CLUSTER").map(ExpectedCluster::new),
         };
+
         Ok(Client { transport: Arc::new(transport), timeout: self.timeout })
+    }
+
+    /// Returns the scheme that all endpoints share.
+    fn scheme(&self) -> Result<Scheme, SetupError> {
+        let https_count = self.endpoints.iter().filter_map(|endpoint| address::without_tls(endpoint)).count();
+        if https_count == 0 {
+            return Ok(Scheme::Http);
+        }
+        if https_count < self.endpoints.len() {
+            return Err(SetupError::MixedSchemes);
+        }
+        Scheme::encrypted(self.ca.clone())
+    }
+
+    /// Returns the endpoints' addresses without duplicates. There is at least one.
+    fn addresses(&self) -> Result<Vec<String>, BuildError> {
+        let mut addresses: Vec<String> = Vec::new();
+        for endpoint in &self.endpoints {
+            let address = address::with_path(endpoint).map_err(|_| self.invalid(endpoint))?;
+            if !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+
+        if addresses.is_empty() {
+            return Err(BuildError::NoEndpoint);
+        }
+        Ok(addresses)
     }
 
     /// Returns the error for an invalid endpoint. If the list has a password, which a comma may have split,
@@ -245,7 +261,7 @@ impl Client {
     /// Returns the state of the cluster. It comes from the leader if possible, because only the leader knows
     /// which members lag or are unreachable, and otherwise from any node.
     pub async fn status(&self) -> Result<ClusterAnswer, ReadError> {
-        self.status_with_json().await.map(|told| told.state)
+        self.status_with_json().await.map(|status| status.state)
     }
 
     pub(crate) async fn status_with_json(&self) -> Result<NodeStatus, ReadError> {
@@ -253,6 +269,7 @@ impl Client {
         if first.state.role == Role::Leader || first.state.leader.is_none() {
             return Ok(first);
         }
+
         // The first status response named the leader, so the client now prefers the leader's endpoint for a
         // second read.
         match self.read_status().await {
@@ -268,25 +285,25 @@ impl Client {
 
     /// Adds a node to the cluster as a learner (a non-voting member).
     pub async fn add_member(&self, member: &AddMember) -> Result<MembershipAnswer, WriteError> {
-        self.change(Method::POST, "/v1/cluster/members".to_owned(), member).await
+        self.change_membership(Method::POST, "/v1/cluster/members".to_owned(), member).await
     }
 
     /// Promotes a learner that has caught up to a voter. `id` is its node ID in hexadecimal.
     pub async fn promote_member(&self, id: &str) -> Result<MembershipAnswer, WriteError> {
         let target = format!("/v1/cluster/members/{}/promote", balsa_wire::percent::encode_segment(id));
-        self.change(Method::POST, target, &EmptyBody {}).await
+        self.change_membership(Method::POST, target, &EmptyBody {}).await
     }
 
     /// Removes a member from the cluster. `id` is its node ID in hexadecimal.
     pub async fn remove_member(&self, id: &str) -> Result<MembershipAnswer, WriteError> {
         let target = format!("/v1/cluster/members/{}", balsa_wire::percent::encode_segment(id));
-        self.change(Method::DELETE, target, &EmptyBody {}).await
+        self.change_membership(Method::DELETE, target, &EmptyBody {}).await
     }
 
     /// Transfers leadership to the member with the node ID `to`, or with `None` to the most up-to-date voter.
     pub async fn transfer_leadership(&self, to: Option<&str>) -> Result<MembershipAnswer, WriteError> {
         let body = TransferLeadership { to: to.map(str::to_owned) };
-        self.change(Method::POST, "/v1/cluster/transfer-leadership".to_owned(), &body).await
+        self.change_membership(Method::POST, "/v1/cluster/transfer-leadership".to_owned(), &body).await
     }
 
     /// Raises the cluster's feature level to at least `level`, and returns the level. Builds that do not
@@ -296,7 +313,9 @@ impl Client {
         self.write(&with_json(Method::POST, target, Retry::Idempotent, &FeatureLevel { level })?).await
     }
 
-    async fn change(
+    /// Sends a membership change or a leadership transfer. The cluster does not deduplicate these, so they
+    /// are retried only if they were certainly not applied.
+    async fn change_membership(
         &self,
         method: Method,
         target: String,

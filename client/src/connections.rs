@@ -138,7 +138,8 @@ impl Connections {
         let url = Url::parse(&format!("{scheme}://{endpoint}{target}"))
             .map_err(|error| unusable(error.to_string()))?;
         let pool = self.pool(endpoint);
-        Ok(pool.http.as_ref().map_err(|error| unusable(describe(error)))?.request(method, url))
+        let http = pool.http.as_ref().map_err(|error| unusable(describe(error)))?;
+        Ok(http.request(method, url))
     }
 
     /// Resolves the name of `endpoint` in the background, so that a failover to it does not depend on DNS.
@@ -166,6 +167,7 @@ impl Connections {
                 return Permit { pool: None, until_response: Some(urgent) };
             }
             Ok(free) = pool.free.acquire() => {
+                // The permit returns only through `Permit::release_connection`, if the connection survives.
                 free.forget();
                 None
             }
@@ -174,6 +176,7 @@ impl Connections {
         Permit { pool: Some(pool), until_response: first_call }
     }
 
+    /// Returns the pool of `endpoint`, which is created on first use.
     fn pool(&self, endpoint: &str) -> Arc<Pool> {
         let mut pools = self.pools.lock();
         if let Some(pool) = pools.get(endpoint) {
@@ -182,12 +185,17 @@ impl Connections {
         if pools.len() >= POOLS_MAX {
             pools.clear();
         }
-        let [first_calls, urgent_calls] =
-            [FIRST_CALLS_MAX, URGENT_CALLS_MAX].map(Semaphore::new).map(Arc::new);
+
         let host = host_of(endpoint);
         let connector = Arc::new(Connector::new(host, self.dns.clone(), self.timeouts, self.is_encrypted));
         let http = self.http_client(Arc::clone(&connector));
-        let pool = Pool { http, connector, free: Semaphore::new(0), first_calls, urgent_calls };
+        let pool = Pool {
+            http,
+            connector,
+            free: Semaphore::new(0),
+            first_calls: Arc::new(Semaphore::new(FIRST_CALLS_MAX)),
+            urgent_calls: Arc::new(Semaphore::new(URGENT_CALLS_MAX)),
+        };
         pools.entry(endpoint.to_owned()).or_insert(Arc::new(pool)).clone()
     }
 
@@ -236,7 +244,8 @@ where
     S: Service<To, Response: Send, Error = BoxError, Future: Send> + Clone + Send + Sync + 'static,
 {
     service_fn(move |to| {
-        let (inner, connector) = (inner.clone(), Arc::clone(&connector));
+        let inner = inner.clone();
+        let connector = Arc::clone(&connector);
         async move { connector.connect(inner.oneshot(to)).await }
     })
 }

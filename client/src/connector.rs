@@ -71,8 +71,10 @@ impl Connector {
         connecting: impl Future<Output = Result<T, BoxError>>,
     ) -> Result<T, BoxError> {
         let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
-        let (started, limit) = (Instant::now(), self.timeout());
+        let started = Instant::now();
+        let limit = self.timeout();
         let caller = task::try_id();
+
         let _permit = match &self.handshakes {
             // Wait for a TLS handshake permit for at most half of the connect timeout, to leave time for the
             // handshake.
@@ -81,23 +83,31 @@ impl Connector {
             }
             None => None,
         };
+
         // If the call gets another connection first, reqwest moves this attempt to a background task.
         // Continuing it would open a socket for every call that finished while the handshakes were slow.
         if task::try_id() != caller {
             return Err("the connection is no longer needed".into());
         }
+
         let Ok(result) = timeout_at(started + limit, connecting).await else {
             self.back_off(started);
             return Err(timed_out().into());
         };
         let connection = result?;
+
+        // Adapt the timeout to the node's distance, so that the next connection succeeds at the first
+        // attempt.
         self.backoff().timeout = (2 * started.elapsed()).clamp(self.timeouts.initial, self.timeouts.max);
         Ok(connection)
     }
 
+    /// Doubles the timeout and moves on to the host's next address, after the attempt that began at `started`
+    /// has timed out.
     fn back_off(&self, started: Instant) {
         let mut backoff = self.backoff();
-        if backoff.expired.is_none_or(|expired| expired <= started) {
+        let is_new_failure = backoff.expired.is_none_or(|expired| expired <= started);
+        if is_new_failure {
             let timeout = (2 * backoff.timeout).min(self.timeouts.max);
             *backoff = Backoff { timeout, expired: Some(Instant::now()) };
             self.dns.demote_first_address(&self.host);

@@ -50,7 +50,7 @@ pub(crate) enum Token {
 /// The token last read from a token file, and the time of that read.
 #[derive(Debug, Default)]
 pub(crate) struct CachedToken {
-    at: Option<Instant>,
+    read_at: Option<Instant>,
     token: Option<String>,
     /// When a read last found another token.
     changed_at: Option<Instant>,
@@ -58,16 +58,19 @@ pub(crate) struct CachedToken {
 
 impl CachedToken {
     fn reread(&mut self, path: &Path) {
+        // A pipe cannot be read a second time.
         if !path.is_file() {
             return;
         }
-        self.at = Some(Instant::now());
+
+        self.read_at = Some(Instant::now());
         // Keep the previous token on errors: the file may be missing or empty for a moment while it is
         // replaced.
         if let Ok(token) = token_in(path)
             && self.token.as_ref() != Some(&token)
         {
-            (self.token, self.changed_at) = (Some(token), self.at);
+            self.token = Some(token);
+            self.changed_at = self.read_at;
         }
     }
 }
@@ -87,19 +90,19 @@ impl Token {
         if let Some(token) = set_variable("BALSA_TOKEN") {
             return Token::given(&token);
         }
-        let file =
-            set_variable("BALSA_TOKEN_FILE").or_else(|| defaults?.token_file.clone()).map(PathBuf::from);
-        let of_pod = || Some(Path::new(POD_SECRETS_DIR).join("token")).filter(|path| path.exists());
-        file.or_else(of_pod).map_or(Token::None, Token::in_file)
+
+        let configured = set_variable("BALSA_TOKEN_FILE").or_else(|| defaults?.token_file.clone());
+        let file = configured.map(PathBuf::from).or_else(|| pod_secret("token"));
+        file.map_or(Token::None, Token::in_file)
     }
 
     /// Returns an error if a token file is configured but holds no readable token.
     pub(crate) fn check(&self) -> Result<(), SetupError> {
         match self {
-            Token::File(path, read) => {
-                // A pipe, as in `<(pass show balsa)`, can be read only once.
+            Token::File(path, cache) => {
+                // Keep the token, because a pipe, as in `<(pass show balsa)`, can be read only once.
                 let token = Some(token_in(path)?);
-                *read.lock() = CachedToken { at: Some(Instant::now()), token, changed_at: None };
+                *cache.lock() = CachedToken { read_at: Some(Instant::now()), token, changed_at: None };
                 Ok(())
             }
             Token::None | Token::Given(_) => Ok(()),
@@ -108,16 +111,19 @@ impl Token {
 
     /// Returns the token to send to `endpoint`. A token is never sent unencrypted to another machine.
     pub(crate) fn for_endpoint(&self, endpoint: &str, is_encrypted: bool) -> Option<String> {
+        if !may_send_token(endpoint, is_encrypted) {
+            return None;
+        }
+
         match self {
-            _ if !is_encrypted && !is_local(endpoint) => None,
             Token::None => None,
             Token::Given(token) => Some(token.clone()),
-            Token::File(path, read) => {
-                let mut read = read.lock();
-                if read.at.is_none_or(|at| at.elapsed() >= READ_INTERVAL) {
-                    read.reread(path);
+            Token::File(path, cache) => {
+                let mut cache = cache.lock();
+                if cache.read_at.is_none_or(|at| at.elapsed() >= READ_INTERVAL) {
+                    cache.reread(path);
                 }
-                read.token.clone()
+                cache.token.clone()
             }
         }
     }
@@ -125,7 +131,8 @@ impl Token {
     /// Extends the message of a 401 error if the client withheld its token because the connection is
     /// unencrypted. The node cannot know that a token was withheld.
     pub(crate) fn explain(&self, problem: &mut Problem, endpoint: &str, is_encrypted: bool) {
-        if problem.status == 401 && !matches!(self, Token::None) && !is_encrypted && !is_local(endpoint) {
+        let has_token = !matches!(self, Token::None);
+        if problem.status == 401 && has_token && !may_send_token(endpoint, is_encrypted) {
             problem.detail += &format!(
                 ". This client has a token, but does not send it to another machine in the clear: use https://{endpoint}"
             );
@@ -134,15 +141,15 @@ impl Token {
 
     /// Rereads the token file after a 401, because it may have been rotated.
     pub(crate) fn rejected(&self) {
-        if let Token::File(path, read) = self {
-            read.lock().reread(path);
+        if let Token::File(path, cache) = self {
+            cache.lock().reread(path);
         }
     }
 
     /// Returns whether another token has been read from the file after `since`.
     pub(crate) fn has_changed(&self, since: Instant) -> bool {
-        let Token::File(_, read) = self else { return false };
-        read.lock().changed_at.is_some_and(|at| at > since)
+        let Token::File(_, cache) = self else { return false };
+        cache.lock().changed_at.is_some_and(|at| at > since)
     }
 }
 
@@ -163,8 +170,8 @@ fn ca_in(given: Option<String>) -> Result<TrustRoots, SetupError> {
     if let Some(text) = given.as_ref().filter(|text| text.contains("-----BEGIN ")) {
         return Ok(TrustRoots { certificates: text.trim().into(), file: None });
     }
-    let of_pod = || Some(Path::new(POD_SECRETS_DIR).join("ca.crt")).filter(|path| path.exists());
-    let file = given.map(PathBuf::from).or_else(of_pod);
+
+    let file = given.map(PathBuf::from).or_else(|| pod_secret("ca.crt"));
     let Some(file) = file else { return TrustRoots::of_system() };
     let certificates = fs::read(&file).map_err(|error| SetupError::CaFile { path: file.clone(), error })?;
     Ok(TrustRoots { certificates, file: Some(file) })
@@ -183,6 +190,16 @@ pub(crate) fn is_token_file_ignored() -> bool {
 /// Returns the value of a variable, unless it is unset or empty.
 pub(crate) fn set_variable(name: &str) -> Option<String> {
     env::var(name).ok().map(|text| bare(&text).to_owned()).filter(|text| !text.is_empty())
+}
+
+/// Returns the path of a file among this Pod's mounted secrets, if it exists.
+fn pod_secret(name: &str) -> Option<PathBuf> {
+    let path = Path::new(POD_SECRETS_DIR).join(name);
+    path.exists().then_some(path)
+}
+
+fn may_send_token(endpoint: &str, is_encrypted: bool) -> bool {
+    is_encrypted || is_local(endpoint)
 }
 
 fn is_local(endpoint: &str) -> bool {

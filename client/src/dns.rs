@@ -50,6 +50,7 @@ struct Host {
 }
 
 impl Host {
+    /// Moves the demoted addresses to the end. The others have no position, and `None` sorts first.
     fn sort_addresses(&mut self) {
         self.demoted.retain(|address| self.addresses.contains(address));
         self.addresses.sort_by_key(|address| self.demoted.iter().position(|demoted| demoted == address));
@@ -77,7 +78,7 @@ impl Dns {
     pub(crate) fn prefetch(&self, host: &str) {
         self.hosts()
             .entry(host.to_owned())
-            .or_insert_with(|| Host { lookup: Some(self.begin(host.to_owned())), ..Host::default() });
+            .or_insert_with(|| Host { lookup: Some(self.start_lookup(host.to_owned())), ..Host::default() });
     }
 
     /// Moves the first address of `host` to the end of its address list, also in the results of later DNS
@@ -102,26 +103,32 @@ impl Dns {
         self.hosts.lock()
     }
 
+    /// Resolves `host`, from the cache if its entry is fresh.
     async fn addresses(self, host: String) -> io::Result<Vec<SocketAddr>> {
+        // Join the lookup that is in progress, or start one. The lock is released before the wait.
         let (mut lookup, is_known) = {
             let mut hosts = self.hosts();
             if hosts.len() >= HOSTS_MAX && !hosts.contains_key(&host) {
                 hosts.retain(|_, known| known.lookup.is_some());
             }
+
             let known = hosts.entry(host.clone()).or_default();
             if known.resolved_at.is_some_and(|resolved_at| resolved_at.elapsed() < CACHE_TTL) {
                 return Ok(known.addresses.clone());
             }
-            let lookup = known.lookup.get_or_insert_with(|| self.begin(host.clone())).clone();
+            let lookup = known.lookup.get_or_insert_with(|| self.start_lookup(host.clone())).clone();
             (lookup, !known.addresses.is_empty())
         };
+
+        // Wait for the lookup. If it is slow, the last known addresses are used, so the timeout is no error.
         let started = *lookup.borrow();
         let ended = async { while lookup.changed().await.is_ok() {} };
         if is_known {
-            let _ = tokio::time::timeout_at(started + REFRESH_TIMEOUT, ended).await; // then use the last known addresses
+            let _ = tokio::time::timeout_at(started + REFRESH_TIMEOUT, ended).await;
         } else {
             ended.await;
         }
+
         let mut hosts = self.hosts();
         let known = hosts.entry(host).or_default();
         if known.addresses.is_empty() {
@@ -133,24 +140,27 @@ impl Dns {
 
     /// Starts a DNS lookup in a separate task, so that it completes even if the connection attempt is
     /// cancelled.
-    fn begin(&self, host: String) -> watch::Receiver<Instant> {
+    fn start_lookup(&self, host: String) -> watch::Receiver<Instant> {
         let (ended, lookup) = watch::channel(Instant::now());
         let dns = self.clone();
         tokio::spawn(async move {
             let found = (dns.lookup)(host.clone()).await;
+
+            // A failed or empty lookup leaves the last known addresses in place.
             let mut hosts = dns.hosts();
             let known = hosts.entry(host).or_default();
             known.lookup = None;
             match found {
                 Ok(addresses) if !addresses.is_empty() => {
-                    (known.addresses, known.resolved_at, known.error) =
-                        (addresses, Some(Instant::now()), None);
+                    known.addresses = addresses;
+                    known.resolved_at = Some(Instant::now());
+                    known.error = None;
                     known.sort_addresses();
                 }
                 Ok(_) => known.error = None,
                 Err(error) => known.error = Some(error.to_string()),
             }
-            drop(ended);
+            drop(ended); // closing the channel wakes the callers that wait for this lookup
         });
         lookup
     }

@@ -24,6 +24,7 @@ const AVOID_MAX: Duration = Duration::from_secs(10);
 /// The known endpoints of a cluster, with their health and the current leader hint.
 #[derive(Debug)]
 pub struct Endpoints {
+    /// The number of configured endpoints, which come first in `nodes`.
     given: usize,
     nodes: Vec<Endpoint>,
     /// The index of the configured endpoint that is used when no usable leader is known.
@@ -75,6 +76,8 @@ impl Endpoints {
         if let Some(leader) = leader.filter(|node| node.is_available(now)) {
             return &leader.address;
         }
+
+        // Start at `current`, so that the client stays with an endpoint for as long as it works.
         let in_turn = (0..self.given).map(|step| &self.nodes[(self.current + step) % self.given]);
         let usable = in_turn.clone().find(|node| node.is_available(now));
         let soonest = || in_turn.clone().min_by_key(|node| node.avoid_until);
@@ -91,26 +94,21 @@ impl Endpoints {
                 self.current = at;
             }
         }
+
         let leader = leader?;
         self.leader = Some(leader.to_owned());
-        match self.find(leader) {
-            Some(at) => {
-                let node = &mut self.nodes[at];
-                let again =
-                    node.state == State::Unusable && node.avoid_until.is_none_or(|until| until <= now);
-                again.then(|| {
-                    node.state = State::Probing;
-                    node.address.clone()
-                })
-            }
-            None => {
-                if self.nodes.len() - self.given >= LEARNED_MAX {
-                    self.nodes.remove(self.given);
-                }
-                self.nodes.push(Endpoint::new(leader.to_owned(), State::Probing));
-                Some(leader.to_owned())
-            }
+        let Some(at) = self.find(leader) else {
+            self.learn(leader);
+            return Some(leader.to_owned());
+        };
+
+        // A learned endpoint that has failed gets another probe once its backoff is over.
+        let node = &mut self.nodes[at];
+        if node.state == State::Unusable && node.is_past_backoff(now) {
+            node.state = State::Probing;
+            return Some(node.address.clone());
         }
+        None
     }
 
     /// Records the result of probing `address`. `ok` means that it responded as a member of the same cluster.
@@ -118,7 +116,9 @@ impl Endpoints {
         let Some(at) = self.find(address).filter(|at| *at >= self.given) else { return };
         if ok {
             let node = &mut self.nodes[at];
-            (node.state, node.failures, node.avoid_until) = (State::Usable, 0, None);
+            node.state = State::Usable;
+            node.failures = 0;
+            node.avoid_until = None;
         } else {
             self.fail(at, now);
         }
@@ -137,6 +137,15 @@ impl Endpoints {
         self.rotate_from(address);
     }
 
+    /// Adds an address from a leader hint. At the limit, evicts the oldest learned endpoint.
+    fn learn(&mut self, address: &str) {
+        if self.nodes.len() - self.given >= LEARNED_MAX {
+            self.nodes.remove(self.given);
+        }
+        self.nodes.push(Endpoint::new(address.to_owned(), State::Probing));
+    }
+
+    /// Starts or extends the exponential backoff of the endpoint with the index `at`.
     fn fail(&mut self, at: usize, now: Instant) {
         let learned = at >= self.given;
         let node = &mut self.nodes[at];
@@ -148,6 +157,7 @@ impl Endpoints {
         }
     }
 
+    /// Stops preferring `address`, both as the leader and as the current endpoint.
     fn rotate_from(&mut self, address: &str) {
         if self.leader.as_deref() == Some(address) {
             self.leader = None;
@@ -168,7 +178,11 @@ impl Endpoint {
     }
 
     fn is_available(&self, now: Instant) -> bool {
-        self.state == State::Usable && self.avoid_until.is_none_or(|until| until <= now)
+        self.state == State::Usable && self.is_past_backoff(now)
+    }
+
+    fn is_past_backoff(&self, now: Instant) -> bool {
+        self.avoid_until.is_none_or(|until| until <= now)
     }
 }
 

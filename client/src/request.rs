@@ -54,13 +54,14 @@ impl Client {
 
     /// Sets a key to `value`, serialized as JSON.
     pub fn put(&self, key: impl Into<String>, value: &(impl Serialize + ?Sized)) -> Put {
-        let body =
-            serde_json::value::to_raw_value(value).map(|value| Bytes::from(format!("{{\"value\":{value}}}")));
+        let body = match serde_json::value::to_raw_value(value) {
+            Ok(value) => Ok(Bytes::from(format!("{{\"value\":{value}}}"))),
+            Err(error) => Err(Cause::Invalid(format!("the value cannot be serialised as JSON: {error}"))),
+        };
         Put {
             change: Change::new(self.clone(), key.into()),
             content_type: "application/json".to_owned(),
-            body: body
-                .map_err(|error| Cause::Invalid(format!("the value cannot be serialised as JSON: {error}"))),
+            body,
         }
     }
 
@@ -129,6 +130,7 @@ impl Get {
         GetRaw(self)
     }
 
+    /// Sends the request. Returns `None` if the key does not exist.
     async fn response(self, raw: bool) -> Result<Option<BufferedResponse>, ReadError> {
         let mut query = Vec::new();
         if self.stale {
@@ -140,6 +142,7 @@ impl Get {
         let revision = self.revision.map(|revision| format!("revision={revision}"));
         query.extend(revision.as_deref());
         let target = key_target("kv", &self.key, &query).map_err(|cause| ReadError { cause })?;
+
         let request = plain(Method::GET, target, Retry::Idempotent);
         match self.client.transport().call(&request, self.client.timeout()).await {
             Ok(response) => Ok(Some(response)),
@@ -173,11 +176,13 @@ impl IntoFuture for GetRaw {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let Some(response) = self.0.response(true).await? else { return Ok(None) };
+
             let etag = text(&response.headers, "etag").map(|etag| etag.trim_matches('"'));
             let Some(revision) = etag.and_then(|etag| etag.parse().ok()) else {
                 let what = "a value without its revision (ETag)".to_owned();
                 return Err(ReadError { cause: Cause::Foreign { endpoint: response.endpoint, what } });
             };
+
             let content_type = text(&response.headers, "content-type").unwrap_or("application/octet-stream");
             Ok(Some(Raw { content_type: content_type.to_owned(), bytes: response.body, revision }))
         })
@@ -208,14 +213,20 @@ impl Change {
         Change { client, key, condition: None, prev: false, expiry: None, fence: None }
     }
 
+    /// Builds the HTTP request for a write without a fence, apart from its body.
     fn request(&self, method: Method) -> Result<Request, WriteError> {
         let expiry = self.expiry.map(|expiry| match expiry {
             Expiry::Lease(lease) => format!("lease={lease}"),
             Expiry::Ttl(ttl) => format!("ttl={}ms", ttl.as_millis()),
             Expiry::Keep => "lease=keep".to_owned(),
         });
-        let query: Vec<&str> = self.prev.then_some("prev").into_iter().chain(expiry.as_deref()).collect();
+        let mut query = Vec::new();
+        if self.prev {
+            query.push("prev");
+        }
+        query.extend(expiry.as_deref());
         let target = key_target("kv", &self.key, &query).map_err(WriteError::NotApplied)?;
+
         let mut request = plain(method, target, Retry::Deduplicated);
         request.headers.extend(self.condition.map(|condition| match condition {
             Condition::Revision(revision) => ("if-match", format!("\"{revision}\"")),
@@ -232,6 +243,7 @@ impl Change {
 pub struct Put {
     change: Change,
     content_type: String,
+    /// The request body, or the reason why the value is invalid, which is returned when the put is awaited.
     body: Result<Bytes, Cause>,
 }
 
@@ -285,16 +297,16 @@ impl Put {
         self.change.prev = true;
         self
     }
-}
 
-impl Put {
     /// Sends the request. `operation` names the command that it is a part of, for the audit log.
     pub(crate) async fn send(self, operation: Option<&str>) -> Result<PutAnswer, WriteError> {
+        // Only a transaction can have a lock as its condition.
         if let Change { client, key, condition, prev, fence: Some(fence), .. } = &self.change {
             let put = self.to_op().map_err(WriteError::NotApplied)?;
             let (done, prev) = fence.write(client, key, Op::Put(put), *condition, *prev).await?;
             return Ok(PutAnswer { key: key.clone(), revision: done.revision, prev });
         }
+
         let mut request = self.change.request(Method::PUT)?;
         request.body = self.body.map_err(WriteError::NotApplied)?;
         request.headers.push(("content-type", self.content_type));
@@ -309,8 +321,9 @@ impl Put {
             Some(Expiry::Lease(lease)) => Some(lease),
             Some(_) => return Err(Cause::Invalid("a fenced write can have a lease, but no TTL".to_owned())),
         };
-        let (body, put) =
-            (self.body.clone()?, PutOp { key: self.change.key.clone(), lease, ..PutOp::default() });
+        let body = self.body.clone()?;
+        let put = PutOp { key: self.change.key.clone(), lease, ..PutOp::default() };
+
         if self.content_type != "application/json" {
             return Ok(PutOp {
                 value_base64: Some(base64::encode(&body)),
@@ -318,6 +331,8 @@ impl Put {
                 ..put
             });
         }
+
+        // The body has the form `{"value": ...}`, but the operation takes the bare value.
         let mut fields: BTreeMap<String, Box<RawValue>> =
             serde_json::from_slice(&body).map_err(|error| Cause::Invalid(error.to_string()))?;
         Ok(PutOp { value: fields.remove("value"), ..put })
@@ -378,6 +393,7 @@ impl IntoFuture for Delete {
                     matches!(done.results.first(), Some(OpResult::Delete(result)) if result.deleted);
                 return Ok(DeleteAnswer { key: key.clone(), deleted, revision: done.revision, prev });
             }
+
             let request = self.0.request(Method::DELETE)?;
             self.0.client.write(&request).await
         })
@@ -404,9 +420,11 @@ fn key_target(route: &str, key: &str, query: &[&str]) -> Result<String, Cause> {
     if key.is_empty() {
         return Err(Cause::Invalid("the key is empty".to_owned()));
     }
+    // URL parsers resolve these two path segments, even if they are percent-encoded.
     if key == "." || key == ".." {
         return Err(Cause::Invalid(format!("the key `{key}` cannot be written in a URL; use another one")));
     }
-    let mark = if query.is_empty() { "" } else { "?" };
-    Ok(format!("/v1/{route}/{}{mark}{}", percent::encode_path(key), query.join("&")))
+
+    let separator = if query.is_empty() { "" } else { "?" };
+    Ok(format!("/v1/{route}/{}{separator}{}", percent::encode_path(key), query.join("&")))
 }

@@ -88,7 +88,8 @@ pub struct RetryState {
     retries: u32,
     /// The combined outcome of the call's attempts so far: not applied, applied or unknown.
     outcome: Outcome,
-    last: Cause,
+    /// The cause to report if the deadline expires.
+    last_cause: Cause,
 }
 
 impl RetryState {
@@ -101,7 +102,7 @@ impl RetryState {
             gives_up_at: None,
             retries: 0,
             outcome: Outcome::NotApplied,
-            last: Cause::Deadline,
+            last_cause: Cause::Deadline,
         }
     }
 
@@ -112,9 +113,14 @@ impl RetryState {
 
     /// Decides the next step after `attempt`. `random` supplies 32 random bits for the jitter.
     pub fn next_step(&mut self, attempt: Attempt, random: u32) -> Step {
-        if !matches!(attempt, Attempt::Foreign { status, .. } if status < 500) {
+        // If every endpoint turns out to be some other server, waiting for the deadline is pointless. Any
+        // other result may come from a node, or from a proxy in front of one, so the limit is lifted for
+        // good.
+        let is_other_server = matches!(attempt, Attempt::Foreign { status, .. } if status < 500);
+        if !is_other_server {
             self.other_endpoints = usize::MAX;
         }
+
         match attempt {
             Attempt::Success => Step::Done,
             Attempt::HalfSuccess(cause) => {
@@ -151,7 +157,7 @@ impl RetryState {
 
     /// Returns the outcome and cause to report if the deadline expires now.
     pub fn at_deadline(&self) -> (Outcome, Cause) {
-        (self.outcome, self.last.clone())
+        (self.outcome, self.last_cause.clone())
     }
 
     /// Returns whether any attempt may have been applied.
@@ -166,17 +172,20 @@ impl RetryState {
     }
 
     fn after_problem(&mut self, problem: Box<Problem>, random: u32) -> Step {
-        let (code, status, outcome) = (problem.code, problem.status, problem.outcome);
+        let Problem { code, status, outcome, .. } = *problem;
         let cause = Cause::Problem(problem);
+
         match code {
             // The cluster records a failed precondition as the write's final response, so the result holds
             // for all attempts of the write.
             Code::PreconditionFailed => Step::Fail { outcome: Outcome::NotApplied, cause },
             _ if self.gives_up_at == Some(code) => self.fail(cause),
+            // A new session would not deduplicate against the old one, so no attempt may be in doubt.
             Code::SessionExpired if self.outcome == Outcome::NotApplied => Step::NewSession,
             Code::Removed => self.retry(cause, EndpointFault::Failed, random),
             // The membership change was not applied, because another one must finish first.
             Code::MembershipBusy => self.retry(cause, EndpointFault::Declined, random),
+            // The node did not receive the whole request.
             Code::RequestTimeout | Code::IncompleteBody => self.retry(cause, EndpointFault::Declined, random),
             _ if status >= 500 && code != Code::StorageFull => match outcome {
                 Some(Outcome::NotApplied) => self.retry(cause, EndpointFault::Declined, random),
@@ -190,6 +199,7 @@ impl RetryState {
         }
     }
 
+    /// Records that an attempt may have been applied. A write that is known to be applied remains so.
     fn note_doubt(&mut self) {
         if self.outcome == Outcome::NotApplied {
             self.outcome = Outcome::Unknown;
@@ -201,17 +211,23 @@ impl RetryState {
         self.retry(cause, endpoint, random)
     }
 
+    /// Schedules a retry, unless repeating the request could apply it twice.
     fn retry(&mut self, cause: Cause, endpoint: EndpointFault, random: u32) -> Step {
         if !self.repeatable && self.outcome != Outcome::NotApplied {
             return self.fail(cause);
         }
+
         // Prefer a node's report that the cluster has no quorum over the timeout of a later attempt, which
         // the deadline may have cut short at a healthy node.
-        let names_root_cause =
-            matches!(self.last.code(), Some(Code::NoLeader | Code::NotConfirmed | Code::OutcomeUnknown));
-        if !names_root_cause || !matches!(cause, Cause::NoAnswer { .. }) {
-            self.last = cause;
+        let lacks_quorum = matches!(
+            self.last_cause.code(),
+            Some(Code::NoLeader | Code::NotConfirmed | Code::OutcomeUnknown)
+        );
+        let keeps_last_cause = lacks_quorum && matches!(cause, Cause::NoAnswer { .. });
+        if !keeps_last_cause {
+            self.last_cause = cause;
         }
+
         let wait = backoff(self.retries, random);
         self.retries += 1;
         Step::Retry { wait, endpoint }
@@ -226,7 +242,8 @@ impl RetryState {
 fn backoff(retries: u32, random: u32) -> Duration {
     let Some(doublings) = retries.checked_sub(1) else { return Duration::ZERO };
     let full = BACKOFF_FIRST.saturating_mul(1 << doublings.min(16)).min(BACKOFF_MAX);
-    full / 2 + (full / 2).mul_f64(f64::from(random) / f64::from(u32::MAX))
+    let jitter = (full / 2).mul_f64(f64::from(random) / f64::from(u32::MAX));
+    full / 2 + jitter
 }
 
 #[cfg(test)]

@@ -42,8 +42,9 @@ impl Session {
         self.number
     }
 
+    /// Assigns the next sequence number, which is unfinished until the ticket is dropped.
     pub fn ticket(self: &Arc<Session>) -> Ticket {
-        let sequence = self.with(|window| {
+        let sequence = self.with_window(|window| {
             window.last += 1;
             window.unfinished.insert(window.last);
             window.last
@@ -51,9 +52,7 @@ impl Session {
         Ticket { session: Arc::clone(self), sequence }
     }
 
-    // Ignoring mutex poisoning is safe, because no update of the window of sequence numbers can panic
-    // halfway.
-    fn with<T>(&self, change: impl FnOnce(&mut Window) -> T) -> T {
+    fn with_window<T>(&self, change: impl FnOnce(&mut Window) -> T) -> T {
         change(&mut self.window.lock())
     }
 }
@@ -62,7 +61,7 @@ impl Ticket {
     /// Returns the `Balsa-Session` header for a write's next attempt: the session ID, the write's sequence
     /// number, and the lowest unfinished sequence number.
     pub fn header(&self) -> String {
-        let lowest = self.session.with(|window| window.unfinished.first().copied());
+        let lowest = self.session.with_window(|window| window.unfinished.first().copied());
         let lowest = lowest.unwrap_or(self.sequence);
         assert!(lowest <= self.sequence, "{lowest} is unfinished above the live {}", self.sequence);
         format!("{}:{}:{lowest}", self.session.number, self.sequence)
@@ -75,7 +74,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.session.with(|window| window.unfinished.remove(&self.sequence));
+        self.session.with_window(|window| window.unfinished.remove(&self.sequence));
     }
 }
 

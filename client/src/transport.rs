@@ -96,6 +96,7 @@ pub(crate) struct Transport {
     connections: Connections,
     /// Completed once the endpoints' names are being resolved.
     prefetch: Once,
+    /// One permit for each ordinary call that may be in flight; see [`CALLS_MAX`].
     calls: tokio::sync::Semaphore,
     token: Token,
     // A blocking `Mutex` suffices for the endpoints, because the lock is never held across an `.await`.
@@ -140,6 +141,7 @@ impl Transport {
         let attempt_timeout = attempt_timeout(timeout);
         let max = attempt_timeout / 2;
         let connect_timeouts = ConnectTimeouts { initial: CONNECT_TIMEOUT_INITIAL.min(max), max };
+
         Ok(Transport {
             connections: Connections::new(&scheme, connect_timeouts)?,
             prefetch: Once::new(),
@@ -164,16 +166,20 @@ impl Transport {
         if request.is_urgent && request.retry == Retry::Idempotent {
             return self.call_hedged(request, timeout).await;
         }
+
+        // An urgent call must not queue, and a call that waits at the node would hold its permit for too
+        // long.
         let deadline = Instant::now() + timeout;
-        let _turn = if request.is_urgent || !request.server_wait.is_zero() {
+        let _permit = if request.is_urgent || !request.server_wait.is_zero() {
             None
         } else {
-            // A write that is sent at the last moment would end with an unknown outcome.
-            let turn = tokio::time::timeout(timeout - timeout / 10, self.calls.acquire()).await;
-            Some(turn.map_err(|_| (Outcome::NotApplied, Cause::Deadline))?)
+            // Stop waiting early: a write that is sent at the last moment would end with an unknown outcome.
+            let permit = tokio::time::timeout(timeout - timeout / 10, self.calls.acquire()).await;
+            Some(permit.map_err(|_| (Outcome::NotApplied, Cause::Deadline))?)
         };
-        let mut progress = self.prepare(request, deadline).await?;
-        self.resume(&mut progress, request, deadline).await
+
+        let mut call_state = self.prepare(request, deadline).await?;
+        self.resume(&mut call_state, request, deadline).await
     }
 
     /// Creates a request's retry state for [`Transport::resume`], opening a client session if the request
@@ -184,7 +190,8 @@ impl Transport {
         deadline: Instant,
     ) -> Result<CallState, CallFailure> {
         let write_id = self.write_id(request, deadline).await?;
-        Ok(CallState { retry_state: self.retry_state(request.retry != Retry::Unsafe), write_id })
+        let is_repeatable = request.retry != Retry::Unsafe;
+        Ok(CallState { retry_state: self.retry_state(is_repeatable), write_id })
     }
 
     /// Sends a request, retrying until it has a final result or the deadline passes. After a deadline, it can
@@ -195,32 +202,44 @@ impl Transport {
         request: &Request,
         deadline: Instant,
     ) -> Result<BufferedResponse, CallFailure> {
-        let timeout = deadline.saturating_duration_since(Instant::now());
         // If the call's overall timeout is short, shorten each attempt too, so that the call can still try
         // several nodes.
+        let timeout = deadline.saturating_duration_since(Instant::now());
         let attempt_timeout = self.attempt_timeout.min(attempt_timeout(timeout));
+
         loop {
-            let endpoint = self.with_endpoints(|endpoints| endpoints.choose(Instant::now()).to_owned());
+            let endpoint = self.choose_endpoint();
             let left = deadline.saturating_duration_since(Instant::now());
+
             // Skip a last attempt that has no time to connect: it could turn a write's outcome from "not
             // applied" into "unknown".
-            let would_doubt = request.retry != Retry::Idempotent && retry_state.is_sure_after_retries();
+            let is_unapplied_write =
+                request.retry != Retry::Idempotent && retry_state.is_sure_after_retries();
             // If the write may have been applied and the cluster has forgotten its idempotency key, a retry
             // might apply it twice.
-            let is_forgotten = matches!(write_id, WriteId::Key(_, until) if retry_state.is_in_doubt() && until.left().is_zero());
-            if left.is_zero() || is_forgotten || (would_doubt && left <= self.connect_timeout(&endpoint)) {
+            let may_apply_twice = retry_state.is_in_doubt() && write_id.may_be_forgotten();
+            if left.is_zero()
+                || may_apply_twice
+                || (is_unapplied_write && left <= self.connect_timeout(&endpoint))
+            {
                 return Err(retry_state.at_deadline());
             }
+
             let limit = match request.retry {
-                Retry::Unsafe => left, // this request cannot be retried after a timeout, so use all remaining time
+                // This request cannot be retried after a timeout, so it uses all the remaining time.
+                Retry::Unsafe => left,
                 _ => left.min(attempt_timeout + request.server_wait + upload_time(request)),
             };
             let began = Instant::now();
             let (mut attempt, response) = self.attempt(&endpoint, request, write_id, limit, left).await;
+
+            // A 401 would end the call, although the rotated token may be accepted.
             if self.had_outdated_token(&attempt, began) {
                 continue;
             }
             self.keep_earlier_cause(&mut attempt, retry_state, &endpoint, left);
+
+            // Let the retry policy decide what follows, and carry out its decision.
             let step = retry_state.next_step(attempt, random());
             self.note_step(&endpoint, &step);
             let retry_after = match step {
@@ -251,32 +270,39 @@ impl Transport {
     ) -> Result<(Response, String), Cause> {
         let deadline = Instant::now() + timeout;
         let mut retry_state = self.retry_state(true);
+
         loop {
-            let endpoint = self.with_endpoints(|endpoints| endpoints.choose(Instant::now()).to_owned());
+            let endpoint = self.choose_endpoint();
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(retry_state.at_deadline().1);
+                let (_, cause) = retry_state.at_deadline();
+                return Err(cause);
             }
-            let (began, limit) = (Instant::now(), left.min(self.attempt_timeout));
-            let at = endpoint.as_str();
-            let beginning = self.at_expected_cluster(at, request, limit, |request| async move {
-                let response = self.begin(self.build_request(at, &request)?, at, &request).await?;
+
+            // Make one attempt. Unlike `Transport::attempt`, it leaves the body of a success unread.
+            let began = Instant::now();
+            let limit = left.min(self.attempt_timeout);
+            let address = endpoint.as_str();
+            let sending = self.at_expected_cluster(address, request, limit, |request| async move {
+                let response = self.send(self.build_request(address, &request)?, address, &request).await?;
                 if response.status().is_success() {
                     Ok(response)
                 } else {
-                    Err(self.read_error(at, response, limit, deadline).await)
+                    Err(self.read_error(address, response, limit, deadline).await)
                 }
             });
-            let begun = tokio::time::timeout(limit, beginning).await;
-            let mut attempt = match begun {
+            let sent = tokio::time::timeout(limit, sending).await;
+            let mut attempt = match sent {
                 Ok(Ok(response)) => return Ok((response, endpoint)),
                 Ok(Err(attempt)) => attempt,
                 Err(_) => Attempt::Broken(timed_out(&endpoint)),
             };
+
             if self.had_outdated_token(&attempt, began) {
                 continue;
             }
             self.keep_earlier_cause(&mut attempt, &retry_state, &endpoint, left);
+
             let step = retry_state.next_step(attempt, random());
             self.note_step(&endpoint, &step);
             match step {
@@ -285,6 +311,10 @@ impl Transport {
                 Step::Done | Step::NewSession => {}
             }
         }
+    }
+
+    fn choose_endpoint(&self) -> String {
+        self.with_endpoints(|endpoints| endpoints.choose(Instant::now()).to_owned())
     }
 
     /// Returns whether a node rejected the token of an attempt, and the token file has another one by now.
@@ -317,6 +347,7 @@ impl Transport {
         RetryState::new(repeatable, self.with_endpoints(|endpoints| endpoints.given()))
     }
 
+    /// Records the fault of an endpoint whose attempt is retried, so that the retry prefers another one.
     fn note_step(&self, endpoint: &str, step: &Step) {
         match step {
             Step::Retry { endpoint: EndpointFault::Failed, .. } => {
@@ -343,15 +374,23 @@ impl Transport {
     fn note_response(self: &Arc<Self>, endpoint: &str, headers: &HeaderMap) {
         self.prefetch.call_once(|| {
             self.with_endpoints(|endpoints| {
-                endpoints.given_addresses().for_each(|it| self.connections.prefetch(it))
+                for address in endpoints.given_addresses() {
+                    self.connections.prefetch(address);
+                }
             });
         });
+
+        // A node without a leader may be a former member, so its cluster ID does not count.
         let leader = text(headers, header::LEADER);
-        if let Some(cluster) = leader.and(text(headers, header::CLUSTER)) {
+        if leader.is_some()
+            && let Some(cluster) = text(headers, header::CLUSTER)
+        {
             self.reached_cluster.get_or_init(|| cluster.to_owned());
         }
-        let probe = self.with_endpoints(|endpoints| endpoints.answered(endpoint, leader, Instant::now()));
-        let Some(address) = probe else { return };
+
+        let to_probe = self.with_endpoints(|endpoints| endpoints.answered(endpoint, leader, Instant::now()));
+        let Some(address) = to_probe else { return };
+
         let cluster = text(headers, header::CLUSTER).map(str::to_owned);
         let transport = Arc::clone(self);
         tokio::spawn(async move {
@@ -366,14 +405,16 @@ impl Transport {
         let Ok(builder) = self.build_request(address, &request) else { return false };
         let Ok(response) = builder.timeout(PROBE_TIMEOUT).send().await else { return false };
         let Ok(body) = response.bytes().await else { return false };
-        let seen = serde_json::from_slice::<ClusterAnswer>(&body).ok().and_then(|seen| seen.cluster);
-        cluster.is_some() && seen.as_deref() == cluster
+
+        let reported = serde_json::from_slice::<ClusterAnswer>(&body).ok().and_then(|status| status.cluster);
+        cluster.is_some() && reported.as_deref() == cluster
     }
 
     fn session_for(&self, request: &Request) -> &OpenSession {
         if request.is_long_running { &self.waiting_session } else { &self.session }
     }
 
+    /// Assigns the ID by which the cluster deduplicates `request`, opening a session if necessary.
     async fn write_id(
         self: &Arc<Self>,
         request: &Request,
@@ -382,26 +423,21 @@ impl Transport {
         if request.retry != Retry::Deduplicated {
             return Ok(WriteId::None);
         }
-        match self.exactly_once {
-            ExactlyOnce::IdempotencyKey => Ok(WriteId::key()),
-            ExactlyOnce::Session => {
-                let waits = tokio::time::timeout_at(deadline.into(), self.session_for(request).lock());
-                let mut session = waits.await.map_err(|_| (Outcome::NotApplied, Cause::Deadline))?;
-                let open = match &*session {
-                    Some(open) => Arc::clone(open),
-                    None => {
-                        let opened = match self.open_session(deadline).await {
-                            // The cluster's session table is full, so fall back to an idempotency key.
-                            Err((_, cause)) if cause.code() == Some(Code::ReplyTableFull) => {
-                                return Ok(WriteId::key());
-                            }
-                            opened => opened?,
-                        };
-                        Arc::clone(session.insert(opened))
-                    }
-                };
-                Ok(WriteId::Ticket(open.ticket()))
-            }
+        if self.exactly_once == ExactlyOnce::IdempotencyKey {
+            return Ok(WriteId::key());
+        }
+
+        let locking = tokio::time::timeout_at(deadline.into(), self.session_for(request).lock());
+        let mut session = locking.await.map_err(|_| (Outcome::NotApplied, Cause::Deadline))?;
+        if let Some(open) = &*session {
+            return Ok(WriteId::Ticket(open.ticket()));
+        }
+
+        match self.open_session(deadline).await {
+            Ok(opened) => Ok(WriteId::Ticket(session.insert(opened).ticket())),
+            // The cluster's session table is full, so fall back to an idempotency key.
+            Err((_, cause)) if cause.code() == Some(Code::ReplyTableFull) => Ok(WriteId::key()),
+            Err(failure) => Err(failure),
         }
     }
 
@@ -409,15 +445,18 @@ impl Transport {
         // Retrying the request that opens a session is harmless: any surplus session expires unused.
         let request = plain(Method::POST, "/v1/sessions".to_owned(), Retry::Idempotent);
         let retry_state = self.retry_state(true).giving_up_at(Code::ReplyTableFull);
-        let mut progress = CallState { retry_state, write_id: WriteId::None };
+        let mut call_state = CallState { retry_state, write_id: WriteId::None };
+        // Boxed because this is recursive: `resume` opens a new session when the old one has expired.
+        let result = Box::pin(self.resume(&mut call_state, &request, deadline)).await;
+
         // If opening the session fails, the write that needs it was never sent, so its outcome is "not
         // applied".
-        let responded = Box::pin(self.resume(&mut progress, &request, deadline)).await;
-        let response = responded.map_err(|(_, cause)| (Outcome::NotApplied, cause))?;
+        let response = result.map_err(|(_, cause)| (Outcome::NotApplied, cause))?;
         let opened: SessionAnswer = parse(&response).map_err(|cause| (Outcome::NotApplied, cause))?;
         Ok(Session::new(opened.session))
     }
 
+    /// Discards the expired session `number`, unless a concurrent write has already replaced it.
     async fn forget_session(&self, request: &Request, number: u64) {
         let mut session = self.session_for(request).lock().await;
         if session.as_ref().is_some_and(|open| open.number() == number) {
@@ -425,7 +464,6 @@ impl Transport {
         }
     }
 
-    // Ignoring mutex poisoning is safe, because no update of the endpoints can panic halfway.
     fn with_endpoints<T>(&self, act: impl FnOnce(&mut Endpoints) -> T) -> T {
         act(&mut self.endpoints.lock())
     }
@@ -434,8 +472,14 @@ impl Transport {
 impl WriteId {
     /// Generates a random 128-bit idempotency key.
     fn key() -> WriteId {
-        let random = |_| u64::from(random()) << 32 | u64::from(self::random());
-        WriteId::Key(format!("{:016x}{:016x}", random(0), random(1)), BootInstant::now().after(KEY_MEMORY))
+        let random_u64 = || u64::from(random()) << 32 | u64::from(random());
+        let key = format!("{:016x}{:016x}", random_u64(), random_u64());
+        WriteId::Key(key, BootInstant::now().after(KEY_MEMORY))
+    }
+
+    /// Returns whether this is an idempotency key that the cluster may no longer remember.
+    fn may_be_forgotten(&self) -> bool {
+        matches!(self, WriteId::Key(_, until) if until.left().is_zero())
     }
 }
 
@@ -465,6 +509,7 @@ async fn pause(wait: Duration, deadline: Instant) {
     }
 }
 
+/// Converts a connection error to a cause, with advice for the common mistakes in a TLS setup.
 fn no_response(endpoint: &str, error: &reqwest::Error) -> Cause {
     let mut error = describe(error);
     if error.contains("UnknownIssuer") {

@@ -36,6 +36,7 @@ impl TrustRoots {
         certificates.extend(
             ca_variables::certificates(&["SSL_CERT_FILE", "CURL_CA_BUNDLE"]).iter().map(|der| pem(der)),
         );
+
         if certificates.is_empty() {
             return Err(SetupError::NoCa);
         }
@@ -52,13 +53,15 @@ pub(crate) fn tls_config(trusted: Option<&TrustRoots>) -> Result<ClientConfig, S
     let Some(trusted) = trusted else {
         return Ok(config.with_root_certificates(RootCertStore::empty()).with_no_client_auth());
     };
-    let now = verifier(&trusted.certificates, &provider)
+
+    let initial = verifier(&trusted.certificates, &provider)
         .map_err(|error| SetupError::InvalidCa { path: trusted.file.clone(), error })?;
-    let known = Mutex::new((trusted.certificates.clone(), now));
-    let reloading = ReloadingVerifier { file: trusted.file.clone(), provider, known };
+    let loaded = Mutex::new(Loaded { certificates: trusted.certificates.clone(), verifier: initial });
+    let reloading = ReloadingVerifier { file: trusted.file.clone(), provider, loaded };
     Ok(config.dangerous().with_custom_certificate_verifier(Arc::new(reloading)).with_no_client_auth())
 }
 
+/// Builds a verifier from PEM text. Fails if it has no usable certificate.
 fn verifier(
     certificates: &[u8],
     provider: &Arc<CryptoProvider>,
@@ -71,6 +74,7 @@ fn verifier(
             why = error.into();
         }
     }
+
     if roots.is_empty() {
         return Err(why);
     }
@@ -82,32 +86,37 @@ fn verifier(
 struct ReloadingVerifier {
     file: Option<PathBuf>,
     provider: Arc<CryptoProvider>,
-    known: Mutex<(Vec<u8>, Arc<WebPkiServerVerifier>)>,
+    loaded: Mutex<Loaded>,
+}
+
+/// The last valid CA certificates (PEM), and the verifier that was built from them.
+#[derive(Debug)]
+struct Loaded {
+    certificates: Vec<u8>,
+    verifier: Arc<WebPkiServerVerifier>,
 }
 
 impl ReloadingVerifier {
-    fn now(&self) -> Arc<WebPkiServerVerifier> {
-        let mut known = self.known.lock();
-        let read = self
-            .file
-            .as_ref()
-            .filter(|file| file.is_file())
-            .and_then(|file| fs::read(file).ok())
-            .filter(|read| *read != known.0);
+    /// Returns the verifier for the current contents of the CA file.
+    fn current(&self) -> Arc<WebPkiServerVerifier> {
+        let mut loaded = self.loaded.lock();
         // Keep the previous certificates if the file is invalid: it may be incomplete while it is being
         // replaced.
-        if let Some(read) = read
-            && let Ok(verifier) = verifier(&read, &self.provider)
+        if let Some(file) = &self.file
+            && file.is_file()
+            && let Ok(certificates) = fs::read(file)
+            && certificates != loaded.certificates
+            && let Ok(verifier) = verifier(&certificates, &self.provider)
         {
-            *known = (read, verifier);
+            *loaded = Loaded { certificates, verifier };
         }
-        Arc::clone(&known.1)
+        Arc::clone(&loaded.verifier)
     }
 
     /// Returns whether exactly this certificate is in the trust store.
     fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
-        let known = self.known.lock();
-        let text = secrets::text_of(&known.0);
+        let loaded = self.loaded.lock();
+        let text = secrets::text_of(&loaded.certificates);
         CertificateDer::pem_slice_iter(text.as_bytes()).flatten().any(|trusted| trusted == *certificate)
     }
 }
@@ -133,7 +142,7 @@ impl ServerCertVerifier for ReloadingVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match self.now().verify_server_cert(end_entity, intermediates, name, ocsp, now) {
+        match self.current().verify_server_cert(end_entity, intermediates, name, ocsp, now) {
             // Like Go and OpenSSL, accept a server certificate that is itself in the trust store, such as the
             // self-signed one of `openssl req -x509`. webpki reports an unknown issuer or a misused CA
             // certificate only after it has checked the validity period.
@@ -151,7 +160,7 @@ impl ServerCertVerifier for ReloadingVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.now().verify_tls12_signature(message, certificate, signed)
+        self.current().verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -160,7 +169,7 @@ impl ServerCertVerifier for ReloadingVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.now().verify_tls13_signature(message, certificate, signed)
+        self.current().verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

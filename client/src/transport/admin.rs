@@ -15,8 +15,9 @@ impl Transport {
     ) -> Result<BufferedResponse, CallFailure> {
         let deadline = Instant::now() + timeout;
         let retry_state = self.retry_state(true).giving_up_at(Code::ReplyTableFull);
-        let mut progress = CallState { retry_state, write_id: self.write_id(request, deadline).await? };
-        match self.resume(&mut progress, request, deadline).await {
+        let mut call_state = CallState { retry_state, write_id: self.write_id(request, deadline).await? };
+
+        match self.resume(&mut call_state, request, deadline).await {
             Err((Outcome::NotApplied, cause)) if cause.code() == Some(Code::ReplyTableFull) => {
                 self.call(
                     &Request { retry: Retry::Unsafe, ..request.clone() },
@@ -27,7 +28,8 @@ impl Transport {
             // Below feature level 5, the node checks a role's precondition, so the failure says nothing about
             // earlier attempts.
             Err((_, cause)) if cause.code() == Some(Code::PreconditionFailed) => {
-                Err((progress.retry_state.at_deadline().0, cause))
+                let (outcome, _) = call_state.retry_state.at_deadline();
+                Err((outcome, cause))
             }
             result => result,
         }

@@ -37,47 +37,45 @@ impl Transport {
             let error = "all connections are in use by earlier calls of this client; the node is slow, or this process lacks CPU time".to_owned();
             return (Attempt::Queued(Cause::NoAnswer { endpoint: endpoint.to_owned(), error }), None);
         };
-        let (silence, end) = (limit, began + left);
-        let limit = || silence.min(left).saturating_sub(began.elapsed());
-        let beginning = self.at_expected_cluster(
-            endpoint,
-            request,
-            silence.min(self.attempt_timeout) / 2,
-            |request| async move {
-                let builder = with_attempt_headers(
-                    self.build_request(endpoint, &request)?,
-                    &request,
-                    write_id,
-                    limit(),
-                );
-                let begun = tokio::time::timeout(limit(), self.begin(builder, endpoint, &request)).await;
-                let response = begun.map_err(|_| Attempt::Broken(timed_out(endpoint)))??;
-                if is_success(response.status()) {
-                    Ok(response)
-                } else {
-                    Err(self.read_error(endpoint, response, silence, end).await)
-                }
-            },
-        );
-        let ended = match beginning.await {
+
+        // Send the request, and wait for the response headers. The wait for the permit and any check of the
+        // cluster's ID count against the limit, so the remaining time is computed when it is needed.
+        let end = began + left;
+        let time_for_headers = || limit.min(left).saturating_sub(began.elapsed());
+        let check_timeout = limit.min(self.attempt_timeout) / 2;
+        let sending = self.at_expected_cluster(endpoint, request, check_timeout, |request| async move {
+            let builder = self.build_request(endpoint, &request)?;
+            let builder = with_attempt_headers(builder, &request, write_id, time_for_headers());
+            let sent = tokio::time::timeout(time_for_headers(), self.send(builder, endpoint, &request)).await;
+            let response = sent.map_err(|_| Attempt::Broken(timed_out(endpoint)))??;
+            if is_success(response.status()) {
+                Ok(response)
+            } else {
+                Err(self.read_error(endpoint, response, limit, end).await)
+            }
+        });
+
+        let (attempt, response) = match sending.await {
             Ok(mut response) => {
                 permit.responded();
                 let headers = std::mem::take(response.headers_mut());
-                match read_body(response, endpoint, silence, end).await {
-                    Ok(body) => (
-                        Attempt::Success,
-                        Some(BufferedResponse { headers, body, endpoint: endpoint.to_owned() }),
-                    ),
+                match read_body(response, endpoint, limit, end).await {
+                    Ok(body) => {
+                        let response = BufferedResponse { headers, body, endpoint: endpoint.to_owned() };
+                        (Attempt::Success, Some(response))
+                    }
                     Err(cause) => (Attempt::HalfSuccess(cause), None),
                 }
             }
             Err(attempt) => (attempt, None),
         };
-        if matches!(ended.0, Attempt::Success | Attempt::Problem(_)) {
+
+        // A node's response was read to its end, so the connection can serve another call.
+        if matches!(attempt, Attempt::Success | Attempt::Problem(_)) {
             permit.responded();
             permit.release_connection();
         }
-        ended
+        (attempt, response)
     }
 
     /// Sends a read-only request to one endpoint, without retries. If the endpoint has several addresses,
@@ -98,6 +96,7 @@ impl Transport {
             }
             ended = self.attempt(endpoint, request, &WriteId::None, left, left).await;
         }
+
         match ended {
             (Attempt::Success, Some(response)) => Ok(response),
             (Attempt::Problem(problem), _) => Err(Cause::Problem(problem)),
@@ -122,6 +121,7 @@ impl Transport {
         if !request.server_wait.is_zero() || !self.connections.is_encrypted {
             return Some(Permit::default());
         }
+
         let to_connect =
             if request.retry == Retry::Idempotent { Duration::ZERO } else { self.connect_timeout(endpoint) };
         let spare = limit.min(self.attempt_timeout).saturating_sub(to_connect);
@@ -136,6 +136,7 @@ impl Transport {
         if let Some(name) = path.split('/').find(|segment| matches!(*segment, "." | "..")) {
             return Err(invalid(format!("the name `{name}` cannot be written in a URL; use another one")));
         }
+
         let mut builder = self
             .connections
             .request(endpoint, request.method.clone(), &request.target)
@@ -152,7 +153,7 @@ impl Transport {
     }
 
     /// Sends a request, waits for the response headers, and records the leader address that they name.
-    pub(super) async fn begin(
+    pub(super) async fn send(
         self: &Arc<Self>,
         builder: RequestBuilder,
         endpoint: &str,
@@ -167,26 +168,30 @@ impl Transport {
         if request.url().as_str().len() > URL_BYTES_MAX {
             return Err(invalid("the request cannot be sent: uri too long".to_owned()));
         }
-        match client.execute(request).await {
-            Ok(response) => {
-                let (status, is_node) =
-                    (response.status(), response.headers().contains_key(header::REVISION));
-                if is_node {
-                    match self.check_cluster(endpoint, &response, sent) {
-                        Ok(()) => self.note_response(endpoint, response.headers()),
-                        Err(_) if sent.target == IDENTITY_PATH => {}
-                        Err(attempt) => return Err(attempt),
-                    }
-                } else if is_success(status) {
-                    let what = format!("{status} without the header {}", header::REVISION);
-                    let cause = Cause::Foreign { endpoint: endpoint.to_owned(), what };
-                    return Err(Attempt::Foreign { status: status.as_u16(), cause });
-                }
-                Ok(response)
+
+        let response = match client.execute(request).await {
+            Ok(response) => response,
+            Err(error) if error.is_connect() => return Err(Attempt::NotSent(no_response(endpoint, &error))),
+            Err(error) => return Err(Attempt::Broken(no_response(endpoint, &error))),
+        };
+
+        // The revision header identifies a node. A success without it must not be taken for a node's, whereas
+        // an error is left to `read_error`, which also looks at the body.
+        let status = response.status();
+        let is_node = response.headers().contains_key(header::REVISION);
+        if is_node {
+            match self.check_cluster(endpoint, &response, sent) {
+                Ok(()) => self.note_response(endpoint, response.headers()),
+                // This request exists to learn the cluster's ID, so it may reach any cluster.
+                Err(_) if sent.target == IDENTITY_PATH => {}
+                Err(attempt) => return Err(attempt),
             }
-            Err(error) if error.is_connect() => Err(Attempt::NotSent(no_response(endpoint, &error))),
-            Err(error) => Err(Attempt::Broken(no_response(endpoint, &error))),
+        } else if is_success(status) {
+            let what = format!("{status} without the header {}", header::REVISION);
+            let cause = Cause::Foreign { endpoint: endpoint.to_owned(), what };
+            return Err(Attempt::Foreign { status: status.as_u16(), cause });
         }
+        Ok(response)
     }
 
     /// Reads an error response, and classifies it as a node's problem document or as a response of another
@@ -198,14 +203,17 @@ impl Transport {
         silence: Duration,
         end: Instant,
     ) -> Attempt {
-        let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
+        let status = response.status();
+        let headers = std::mem::take(response.headers_mut());
         if status.as_u16() == 401 {
             self.token.rejected();
         }
+
         let body = match read_body(response, endpoint, silence, end).await {
             Ok(body) => body,
             Err(cause) => return Attempt::Broken(cause),
         };
+
         let is_problem = text(&headers, "content-type").is_some_and(|kind| kind.starts_with(CONTENT_TYPE));
         match serde_json::from_slice::<Problem>(&body) {
             Ok(mut problem) if is_problem => {
@@ -213,9 +221,9 @@ impl Transport {
                 Attempt::Problem(Box::new(problem))
             }
             _ => {
-                let start = String::from_utf8_lossy(&body[..body.len().min(200)]).into_owned();
+                let excerpt = String::from_utf8_lossy(&body[..body.len().min(200)]).into_owned();
                 let cause =
-                    Cause::Foreign { endpoint: endpoint.to_owned(), what: format!("{status} {start}") };
+                    Cause::Foreign { endpoint: endpoint.to_owned(), what: format!("{status} {excerpt}") };
                 Attempt::Foreign { status: status.as_u16(), cause }
             }
         }
@@ -234,11 +242,12 @@ fn with_attempt_headers(
         WriteId::Key(key, _) => builder.header(header::IDEMPOTENCY_KEY, key),
         WriteId::Ticket(ticket) => builder.header(header::SESSION, ticket.header()),
     };
-    let responded_within = limit.saturating_sub(request.server_wait + RESPONSE_MARGIN).as_millis();
-    if responded_within < header::TIMEOUT_MS_MIN.into() {
+
+    let timeout_ms = limit.saturating_sub(request.server_wait + RESPONSE_MARGIN).as_millis();
+    if timeout_ms < header::TIMEOUT_MS_MIN.into() {
         return builder;
     }
-    builder.header(header::TIMEOUT_MS, responded_within.min(header::TIMEOUT_MS_MAX.into()).to_string())
+    builder.header(header::TIMEOUT_MS, timeout_ms.min(header::TIMEOUT_MS_MAX.into()).to_string())
 }
 
 /// Reads a whole response body. Fails at the deadline `end`, or if no data arrives for the duration
@@ -252,7 +261,7 @@ async fn read_body(
     let mut body = BytesMut::new();
     while let Some(left) = end.checked_duration_since(Instant::now()) {
         match tokio::time::timeout(silence.min(left), response.chunk()).await {
-            Ok(Ok(Some(piece))) => body.extend_from_slice(&piece),
+            Ok(Ok(Some(chunk))) => body.extend_from_slice(&chunk),
             Ok(Ok(None)) => return Ok(body.freeze()),
             Ok(Err(error)) => return Err(no_response(endpoint, &error)),
             Err(_) => break,

@@ -43,14 +43,18 @@ impl Transport {
         else {
             return send(request.clone()).await;
         };
+
+        // If the token is reserved for the expected cluster, the endpoint must first show its ID without it.
         if let Some(proven) = expected.proven.as_ref().filter(|proven| !proven.lock().contains(endpoint)) {
             Box::pin(self.prove(endpoint, expected, limit)).await?;
             proven.lock().insert(endpoint.to_owned());
         }
+
         let separator = if request.target.contains('?') { '&' } else { '?' };
         let id = encode_segment(&expected.id());
         let target = format!("{}{separator}{EXPECTED_CLUSTER_PARAMETER}={id}", request.target);
         match send(Request { target, ..request.clone() }).await {
+            // An older node has rejected the parameter, and its response has passed `check_cluster`.
             Err(Attempt::Problem(problem))
                 if problem.code == Code::UnknownParameter
                     && problem.detail.contains(EXPECTED_CLUSTER_PARAMETER) =>
@@ -80,6 +84,7 @@ impl Transport {
         }
     }
 
+    /// Fails unless `endpoint` reports the expected cluster in response to a request without a token.
     async fn prove(
         &self,
         endpoint: &str,
@@ -90,6 +95,7 @@ impl Transport {
             self.build_request(endpoint, &plain(Method::GET, IDENTITY_PATH.to_owned(), Retry::Idempotent))?;
         let sent = probe.timeout(limit).send().await;
         let mut response = sent.map_err(|error| Attempt::NotSent(no_response(endpoint, &error)))?;
+
         let headers = std::mem::take(response.headers_mut());
         let _ = response.bytes().await; // lets the request reuse the connection
         expected.check(endpoint, &headers)

@@ -27,20 +27,31 @@ impl Transport {
         let mut next_at = Instant::now();
         // The endpoint of the newest attempt, while it has not responded.
         let mut silent: Option<String> = None;
+
         loop {
+            // Start the next attempt when it is due. A silent endpoint counts as failed, so that another one
+            // is preferred.
             let now = Instant::now();
             if next_at <= now && now < deadline {
                 let endpoint = self.with_endpoints(|endpoints| {
-                    silent.iter().for_each(|endpoint| endpoints.failed(endpoint, now));
+                    if let Some(endpoint) = &silent {
+                        endpoints.failed(endpoint, now);
+                    }
                     endpoints.choose(now).to_owned()
                 });
                 silent = Some(endpoint.clone());
                 next_at = now + (timeout / HEDGES).min(ATTEMPT_TIMEOUT_MAX);
-                let (transport, request, left) = (Arc::clone(self), request.clone(), deadline - now);
+
+                let transport = Arc::clone(self);
+                let request = request.clone();
+                let left = deadline - now;
                 attempts.spawn(async move {
                     (transport.attempt(&endpoint, &request, &WriteId::None, left, left).await, endpoint)
                 });
             }
+
+            // Wait until an attempt ends or the next one is due. No timer is needed for the deadline, because
+            // every attempt ends by then.
             let ((attempt, response), endpoint) = tokio::select! {
                 Some(Ok(ended)) = attempts.join_next() => ended,
                 () = sleep_until(next_at.into()), if now.max(next_at) < deadline => continue,
@@ -49,6 +60,8 @@ impl Transport {
             if let Some(response) = response {
                 return Ok(response);
             }
+
+            // The attempt failed. Retry after the usual backoff, unless a newer attempt is still pending.
             silent.take_if(|silent| *silent == endpoint);
             let step = retry_state.next_step(attempt, random());
             self.note_step(&endpoint, &step);
