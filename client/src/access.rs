@@ -52,14 +52,13 @@ impl Client {
     /// Lists all roles, together with their version for [`Client::put_role_if`].
     pub async fn roles_with_version(&self) -> Result<(Roles, RolesVersion), ReadError> {
         let request = plain(Method::GET, "/v1/roles".to_owned(), Retry::Idempotent);
-        let response = self
-            .transport()
-            .call(&request, self.timeout())
-            .await
-            .map_err(|(_, cause)| ReadError { cause })?;
+        let result = self.transport().call(&request, self.timeout()).await;
+        let response = result.map_err(|(_, cause)| ReadError { cause })?;
+
         // A proxy that compresses the response marks its entity tag as weak.
         let tag = text(&response.headers, "etag").map(|tag| tag.trim_start_matches("W/").to_owned());
-        Ok((parse(&response).map_err(|cause| ReadError { cause })?, RolesVersion(tag)))
+        let roles = parse(&response).map_err(|cause| ReadError { cause })?;
+        Ok((roles, RolesVersion(tag)))
     }
 
     /// Creates or replaces a role, or fails with `precondition_failed` if a role or a token has changed since
@@ -111,7 +110,7 @@ impl Client {
 
     async fn change_access<T: DeserializeOwned>(&self, request: &Request) -> Result<T, WriteError> {
         let result = self.transport().call_as_admin(request, self.timeout()).await;
-        parse(&result.map_err(|(outcome, cause)| WriteError::of(outcome, cause))?)
-            .map_err(WriteError::Applied)
+        let response = result.map_err(|(outcome, cause)| WriteError::of(outcome, cause))?;
+        parse(&response).map_err(WriteError::Applied)
     }
 }

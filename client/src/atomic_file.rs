@@ -5,6 +5,7 @@
 //! data and flush it in one burst.
 
 use crate::file_access;
+use rustix::fs::{FlockOperation, OFlags, flock};
 use std::fs::{File, Metadata, Permissions};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -71,8 +72,10 @@ impl AtomicFile {
                 "this is a directory; name a file in it",
             ));
         }
+
         let mut lost = Vec::new();
         let (destination, partial, file) = match former {
+            // A device or a pipe.
             Some(former) if !former.is_file() => {
                 (destination.to_owned(), None, File::options().write(true).open(destination)?)
             }
@@ -81,15 +84,19 @@ impl AtomicFile {
                 let mut partial = destination.as_os_str().to_owned();
                 partial.push(".partial");
                 let partial = PathBuf::from(partial);
+
+                // A replacement is private until it has the permissions of the file that it replaces.
                 let file = take_partial(&partial, if former.is_some() { 0o600 } else { mode })?;
                 if let Some(former) = former {
                     lost = file_access::copy(&destination, &former, &file)?;
                 }
+
                 // Falls back to the page cache if `O_DIRECT` is unsupported.
                 let _ = balsa_sys::set_direct(&file, true);
                 (destination, Some(partial), file)
             }
         };
+
         let buffer = vec![0; CHUNK_BYTES + MEMORY_ALIGN_BYTES];
         Ok(AtomicFile { destination, partial, file, written: 0, buffer, buffered: 0, finished: false, lost })
     }
@@ -102,11 +109,14 @@ impl AtomicFile {
     /// Syncs the file to disk and renames it to its final name.
     pub fn finish(mut self) -> io::Result<()> {
         let Some(partial) = self.partial.clone() else { return self.write_chunk() };
+
         balsa_sys::set_direct(&self.file, false)?; // disable `O_DIRECT`: the last chunk may be unaligned
         self.write_chunk()?;
         self.file.sync_all()?;
         std::fs::rename(partial, &self.destination)?;
         self.finished = true;
+
+        // The rename is durable only once the directory is synced.
         let directory = self.destination.parent().filter(|directory| !directory.as_os_str().is_empty());
         match File::open(directory.unwrap_or(Path::new("."))).and_then(|directory| directory.sync_all()) {
             // A write-only directory cannot be opened, and some network file systems cannot sync a directory.
@@ -135,21 +145,23 @@ impl AtomicFile {
     /// Writes the buffered chunk to the file.
     fn write_chunk(&mut self) -> io::Result<()> {
         let start = self.buffer.as_ptr().align_offset(MEMORY_ALIGN_BYTES);
-        let piece = &self.buffer[start..start + self.buffered];
+        let chunk = &self.buffer[start..start + self.buffered];
         if self.partial.is_none() {
             self.buffered = 0;
-            return self.file.write_all(piece);
+            return self.file.write_all(chunk);
         }
-        match self.file.write_all_at(piece, self.written) {
+
+        match self.file.write_all_at(chunk, self.written) {
             // The file system supports `O_DIRECT`, but rejects the alignment of this write.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 balsa_sys::set_direct(&self.file, false)?;
-                self.file.write_all_at(piece, self.written)?;
+                self.file.write_all_at(chunk, self.written)?;
             }
             done => done?,
         }
         self.written += self.buffered as u64;
         self.buffered = 0;
+
         if self.written.is_multiple_of(SYNC_BYTES) {
             self.file.sync_data()?;
         }
@@ -170,34 +182,21 @@ fn resolve_symlinks(destination: &Path) -> io::Result<PathBuf> {
 /// Opens, locks and truncates the temporary file. The exclusive lock keeps two processes from interleaving
 /// their writes.
 fn take_partial(path: &Path, mode: u32) -> io::Result<File> {
-    use rustix::fs::{FlockOperation, OFlags, flock};
     loop {
-        let file = File::options()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .mode(mode)
-            .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
-            .open(path)
-            .map_err(|error| match error.kind() {
-                kind @ (io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem) => {
-                    io::Error::new(
-                        kind,
-                        format!("{error}; its directory must be writable, to create {}", path.display()),
-                    )
-                }
-                _ => error,
-            })?;
+        let file = open_partial(path, mode)?;
+
         // The directory may belong to another user, who must not be able to redirect the write with a link.
         if file.metadata()?.nlink() > 1 {
             return Err(io::Error::other(format!("{} is a link to another file", path.display())));
         }
+
         // Fail only if another process holds the file lock. Other errors are ignored, because some file
         // systems do not support locks.
         if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK) {
             let why = format!("another process is writing {}", path.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
         }
+
         // Another process may have renamed the file between the open and the lock. In that case, open it
         // again.
         let named = std::fs::metadata(path);
@@ -211,15 +210,36 @@ fn take_partial(path: &Path, mode: u32) -> io::Result<File> {
     }
 }
 
+/// Opens or creates the temporary file without following a symbolic link. It is not truncated, because
+/// another process may be writing it.
+fn open_partial(path: &Path, mode: u32) -> io::Result<File> {
+    let opened = File::options()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .mode(mode)
+        .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
+        .open(path);
+
+    opened.map_err(|error| match error.kind() {
+        kind @ (io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem) => {
+            let why = format!("{error}; its directory must be writable, to create {}", path.display());
+            io::Error::new(kind, why)
+        }
+        _ => error,
+    })
+}
+
 impl Write for AtomicFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.buffered == CHUNK_BYTES {
             self.write_chunk()?;
         }
+
         let start = self.buffer.as_ptr().align_offset(MEMORY_ALIGN_BYTES);
-        let room = &mut self.buffer[start + self.buffered..start + CHUNK_BYTES];
-        let taken = bytes.len().min(room.len());
-        room[..taken].copy_from_slice(&bytes[..taken]);
+        let free = &mut self.buffer[start + self.buffered..start + CHUNK_BYTES];
+        let taken = bytes.len().min(free.len());
+        free[..taken].copy_from_slice(&bytes[..taken]);
         self.buffered += taken;
         Ok(taken)
     }

@@ -37,6 +37,8 @@ impl Client {
         let request = plain(Method::GET, "/v1/backup".to_owned(), Retry::Idempotent);
         let opened = self.transport().open(&request, self.timeout()).await;
         let (mut response, endpoint) = opened.map_err(|cause| ReadError { cause })?;
+
+        // Read until the header is complete. The bytes are kept, because they are part of the backup.
         let mut reader = Reader::default();
         let mut first = Vec::new();
         loop {
@@ -69,11 +71,13 @@ impl Backup {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
         }
+
         match next_bytes(&mut self.response, &self.endpoint).await? {
             Some(bytes) => {
                 self.reader.check(&bytes).map_err(|error| foreign(&self.endpoint, &error))?;
                 Ok(Some(bytes))
             }
+            // The end of the stream is an error unless the backup is complete.
             None => self.totals().map(|_| None),
         }
     }
@@ -109,6 +113,7 @@ pub fn check_stdout() -> Result<(), &'static str> {
             "standard output is a terminal; redirect it or name a file, and do not pass -t to ssh, docker or kubectl",
         );
     }
+
     let appends = fcntl_getfl(io::stdout()).is_ok_and(|flags| flags.contains(OFlags::APPEND));
     let has_data = |file: Stat| FileType::from_raw_mode(file.st_mode).is_file() && file.st_size > 0;
     if appends && fstat(io::stdout()).is_ok_and(has_data) {

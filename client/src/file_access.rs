@@ -21,23 +21,31 @@ pub(crate) fn copy(path: &Path, old: &Metadata, new: &File) -> io::Result<Vec<&'
     let _ = fchown(new, Some(old.uid()), None);
     let _ = fremovexattr(new, ACL); // the directory's default ACL
     let now = new.metadata()?;
-    let copies = |name| {
+    let has_group = now.gid() == old.gid();
+
+    // Copies an extended attribute, but only along with the group. Returns `false` if the old file has the
+    // attribute and the new one does not get it.
+    let keeps_attribute = |name| {
         let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
-        let bytes = getxattr(path, name, &mut value[..]).ok()?;
-        Some(now.gid() == old.gid() && fsetxattr(new, name, &value[..bytes], XattrFlags::empty()).is_ok())
+        let Ok(bytes) = getxattr(path, name, &mut value[..]) else { return true };
+        has_group && fsetxattr(new, name, &value[..bytes], XattrFlags::empty()).is_ok()
     };
-    let (has_group, has_acl) = (now.gid() == old.gid(), copies(ACL) != Some(false));
+    let has_acl = keeps_attribute(ACL);
+
+    // Without the old group or ACL, the group's bits would apply to different users. The group then gets the
+    // same access as everyone else.
     let mode = if has_group && has_acl {
         old.mode()
     } else {
         old.mode() & !GROUP_BITS | (old.mode() << 3 & GROUP_BITS)
     };
     new.set_permissions(Permissions::from_mode(mode))?;
+
     let kept = [
         (now.uid() == old.uid(), "its owner"),
         (has_group, "its group"),
         (has_acl, "its ACL"),
-        (copies(SELINUX_LABEL) != Some(false), "its SELinux label"),
+        (keeps_attribute(SELINUX_LABEL), "its SELinux label"),
         (old.nlink() == 1, "its other hard links"),
     ];
     Ok(kept.into_iter().filter(|(is_kept, _)| !is_kept).map(|(_, what)| what).collect())

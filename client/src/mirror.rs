@@ -95,6 +95,7 @@ impl Mirror {
     }
 }
 
+/// The keys that a mirror copies: those with `prefix`, or only the key with that name.
 struct Source {
     client: Client,
     prefix: String,
@@ -104,33 +105,42 @@ struct Source {
 impl Source {
     async fn start(self) -> Result<Mirror, ReadError> {
         let (state, watch) = self.load().await?;
-        let ((sender, state), mut task) = (watch::channel(state), JoinSet::new());
+        let (sender, state) = watch::channel(state);
+
+        // A `JoinSet` aborts its task when it is dropped, which happens with the last clone of the mirror.
+        let mut task = JoinSet::new();
         task.spawn(self.run(sender, watch));
         Ok(Mirror { state, _task: Arc::new(task) })
     }
 
     /// Reads the keys, and returns them with a watch of the changes that follow.
     async fn load(&self) -> Result<(State, Watch), ReadError> {
-        let (client, prefix) = (&self.client, &self.prefix);
+        let Source { client, prefix, .. } = self;
         let (mut range, watch) = if self.is_one_key {
             (client.range().start(prefix).end(format!("{prefix}\0")), client.watch_key(prefix))
         } else {
             (client.range().prefix(prefix), client.watch_prefix(prefix))
         };
-        let (mut snapshot, confirmed_at) = (Snapshot::default(), BootInstant::now());
+
+        // The read is linearizable, so the snapshot is current as of its start.
+        let confirmed_at = BootInstant::now();
+        let mut snapshot = Snapshot::default();
         while let Some(page) = range.page().await? {
             snapshot.revision = page.revision;
             for item in page.items {
+                // Two keys can have the same name only if invalid UTF-8 in them was replaced.
                 if let Some(other) = snapshot.items.insert(self.name(&item.key), Arc::new(item)) {
                     let why = format!("the key `{}` is not UTF-8", other.key.escape_debug());
                     return Err(ReadError { cause: Cause::Invalid(why) });
                 }
             }
         }
+
         let watch = watch.from(snapshot.revision + 1).in_cluster(range.cluster);
         Ok((State { snapshot: Arc::new(snapshot), confirmed_at, error: None }, watch))
     }
 
+    /// Keeps the mirror current, and reads all keys again whenever the watch cannot continue.
     async fn run(self, state: Sender<State>, mut watch: Watch) {
         loop {
             self.follow(&state, watch).await;
@@ -148,16 +158,18 @@ impl Source {
 
     /// Applies the events of a watch until the keys must be read again.
     async fn follow(&self, state: &Sender<State>, mut watch: Watch) {
+        // The changes that have been received, but not applied yet.
         let mut pending = VecDeque::new();
         // A revision, and the time as of which the mirror is current once it has reached that revision.
         let mut target = None;
+
         loop {
             match watch.next().await {
-                // This proves nothing about the present, because it may have waited in a buffer. The response
-                // to a request does.
+                // A progress event proves nothing about the present, because it may have waited in a buffer.
+                // The response to a request does.
                 Ok(WatchEvent::Progress { revision }) if target.is_none() => {
-                    let asked_at = BootInstant::now();
-                    target = self.last_change(revision, watch.cluster()).await.zip(Some(asked_at));
+                    let sent_at = BootInstant::now();
+                    target = self.last_change(revision, watch.cluster()).await.zip(Some(sent_at));
                 }
                 Ok(WatchEvent::Progress { .. }) => {}
                 // Several keys that are not UTF-8 may have the same name here.
@@ -173,16 +185,19 @@ impl Source {
                 }
                 Err(WatchError::Compacted { .. } | WatchError::OtherCluster(_)) => return,
             }
+
+            // Apply only whole revisions, so that a snapshot never shows part of a transaction.
             let Some(complete) = watch.delivered_revision() else { continue };
             state.send_if_modified(|state| {
                 state.error = None;
-                if let Some((_, asked_at)) = target.take_if(|(revision, _)| *revision <= complete) {
-                    state.confirmed_at = asked_at;
+                if let Some((_, sent_at)) = target.take_if(|(revision, _)| *revision <= complete) {
+                    state.confirmed_at = sent_at;
                 }
+
                 let count = pending.partition_point(|change| change.revision() <= complete);
-                pending
-                    .drain(..count)
-                    .for_each(|change| self.apply(Arc::make_mut(&mut state.snapshot), change));
+                for change in pending.drain(..count) {
+                    self.apply(Arc::make_mut(&mut state.snapshot), change);
+                }
                 count > 0
             });
         }
@@ -191,11 +206,13 @@ impl Source {
     /// Returns a revision after which the keys have not changed, if that cluster responds.
     async fn last_change(&self, since: u64, cluster: Option<&str>) -> Option<u64> {
         let name = encode_segment(&self.prefix);
-        let (keys, range) = match self.is_one_key {
-            true => (format!("key={name}"), format!("start={name}&end={name}%00")),
-            false => (format!("prefix={name}"), format!("prefix={name}")),
+        let (keys, range) = if self.is_one_key {
+            (format!("key={name}"), format!("start={name}&end={name}%00"))
+        } else {
+            (format!("prefix={name}"), format!("prefix={name}"))
         };
-        // Older nodes have no history.
+
+        // Older nodes have no history, so fall back to a range read, which returns the current revision.
         for target in [
             format!("/v1/history?{keys}&since={since}&limit=1"),
             format!("/v1/kv?{range}&keys_only=true&limit=1"),
@@ -204,9 +221,13 @@ impl Source {
             let Ok(response) = self.client.transport().call(&request, CONFIRM_TIMEOUT).await else {
                 continue;
             };
+            if text(&response.headers, header::CLUSTER) != cluster {
+                return None;
+            }
+
             return match parse::<HistoryPage>(&response) {
-                _ if text(&response.headers, header::CLUSTER) != cluster => None,
                 Ok(page) if !page.revisions.is_empty() => Some(page.revisions[0].revision),
+                // The history since that revision is complete, and has no change of the keys.
                 Ok(HistoryPage { next: None, compacted: None, .. }) => Some(since),
                 _ => text(&response.headers, header::REVISION)?.parse().ok(),
             };
@@ -228,6 +249,7 @@ impl Source {
     }
 }
 
+/// Records an error for [`Mirror::error`] without waking [`Mirror::changed`], and pauses before a retry.
 async fn pause_after(state: &Sender<State>, cause: Cause) {
     state.send_if_modified(|state| {
         state.error = Some(cause);

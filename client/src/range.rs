@@ -130,16 +130,20 @@ impl Range {
         }
     }
 
-    async fn fetch<T: DeserializeOwned>(&mut self, more: &[(&'static str, String)]) -> Result<T, ReadError> {
+    /// Fetches the page at the cursor, with the query parameters `extra` in addition to the range's own.
+    async fn fetch<T: DeserializeOwned>(&mut self, extra: &[(&'static str, String)]) -> Result<T, ReadError> {
         let cursor = self.cursor.iter().map(|cursor| ("cursor", cursor.clone()));
         // The pagination cursor already encodes the revision, so requests for later pages omit the `revision`
         // parameter.
         let query =
             self.query.iter().filter(|(name, _)| self.cursor.is_none() || *name != "revision").cloned();
-        let target = target("/v1/kv", query.chain(cursor).chain(more.iter().cloned()));
+        let target = target("/v1/kv", query.chain(cursor).chain(extra.iter().cloned()));
+
         let request = plain(Method::GET, target, Retry::Idempotent);
         let sent = self.client.transport().call(&request, self.client.timeout()).await;
         let response = sent.map_err(|(_, cause)| ReadError { cause })?;
+
+        // The cursor holds a revision, which means something else in another cluster.
         let cluster = text(&response.headers, header::CLUSTER).map(str::to_owned);
         if self.cursor.is_some() && self.cluster != cluster {
             let what = "the cluster was replaced between two pages".to_owned();

@@ -30,18 +30,21 @@ impl Parser {
             let mut line = std::mem::take(&mut self.rest);
             line.extend_from_slice(&piece[..at]);
             piece = &piece[at + 1..];
-            events.extend(self.line(&String::from_utf8_lossy(&line)));
+            events.extend(self.parse_line(&String::from_utf8_lossy(&line)));
         }
+
         self.rest.extend_from_slice(piece);
         events
     }
 
-    fn line(&mut self, line: &str) -> Option<Event> {
+    /// Parses one line. An empty line ends the event, which the standard discards unless it has data.
+    fn parse_line(&mut self, line: &str) -> Option<Event> {
         let line = line.strip_suffix('\r').unwrap_or(line);
         if line.is_empty() {
             let event = std::mem::take(&mut self.event);
             return std::mem::take(&mut self.has_data).then_some(event);
         }
+
         let (name, value) = line.split_once(':').unwrap_or((line, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);
         match name {

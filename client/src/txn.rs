@@ -127,10 +127,13 @@ impl Txn {
 
     /// Serializes a value as JSON. On failure, records the error so that the transaction is not sent.
     fn json(&mut self, value: &(impl Serialize + ?Sized)) -> Option<Box<RawValue>> {
-        let value = serde_json::value::to_raw_value(value);
-        value
-            .map_err(|error| self.invalid = Some(format!("a value cannot be serialised as JSON: {error}")))
-            .ok()
+        match serde_json::value::to_raw_value(value) {
+            Ok(value) => Some(value),
+            Err(error) => {
+                self.invalid = Some(format!("a value cannot be serialised as JSON: {error}"));
+                None
+            }
+        }
     }
 }
 
@@ -143,6 +146,7 @@ impl IntoFuture for Txn {
             if let Some(why) = self.invalid {
                 return Err(WriteError::NotApplied(Cause::Invalid(why)));
             }
+
             let request = with_json(Method::POST, "/v1/txn".to_owned(), Retry::Deduplicated, &self.request)?;
             match self.client.write(&request).await {
                 // Only the body of the response says whether the conditions held.

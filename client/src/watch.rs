@@ -226,15 +226,19 @@ impl Watch {
             if let Some(error) = self.ended.take() {
                 return Err(error);
             }
+
             if self.connection.is_none() {
                 self.connect().await?;
             }
             let Some(connection) = &mut self.connection else { continue };
-            let silent = connection.last_received + SILENCE_MAX;
-            match tokio::time::timeout_at(silent.into(), connection.response.chunk()).await {
-                Ok(Ok(Some(piece))) => {
+
+            // The deadline counts from the last data and not from this call, which may be cancelled
+            // repeatedly.
+            let deadline = connection.last_received + SILENCE_MAX;
+            match tokio::time::timeout_at(deadline.into(), connection.response.chunk()).await {
+                Ok(Ok(Some(chunk))) => {
                     connection.last_received = Instant::now();
-                    for received in connection.parser.take(&piece) {
+                    for received in connection.parser.take(&chunk) {
                         if let Err(error) = self.receive(received) {
                             self.connection = None;
                             self.ended = Some(error);
@@ -248,6 +252,7 @@ impl Watch {
         }
     }
 
+    /// Opens a connection, or continues to wait for the one that a cancelled call has begun to open.
     async fn connect(&mut self) -> Result<(), WatchError> {
         if self.opening.is_empty() {
             self.begin_to_connect();
@@ -257,36 +262,41 @@ impl Watch {
             Some(Err(error)) => Err(Cause::Invalid(format!("the connection attempt was aborted: {error}"))),
             None => return Ok(()), // unreachable: the task that connects the watch was just spawned
         };
+
         let (response, endpoint) = opened.map_err(|cause| match cause.problem() {
             Some(problem) if problem.code == Code::Compacted => {
                 WatchError::Compacted { oldest_revision: problem.oldest_revision.unwrap_or_default() }
             }
             _ => WatchError::Failed(cause),
         })?;
+
+        // Another cluster has its own revisions, so resuming there could skip changes unnoticed.
         if let Some(cluster) = text(response.headers(), header::CLUSTER)
             && self.cluster.get_or_insert_with(|| cluster.to_owned()) != cluster
         {
             return Err(WatchError::OtherCluster(cluster.to_owned()));
         }
-        let (parser, duplicates, last_received) = (Parser::default(), self.delivered, Instant::now());
-        self.connection =
-            Some(Connection { response, endpoint, parser, duplicates, has_progress: false, last_received });
+
+        self.connection = Some(Connection {
+            response,
+            endpoint,
+            parser: Parser::default(),
+            duplicates: self.delivered,
+            has_progress: false,
+            last_received: Instant::now(),
+        });
         Ok(())
     }
 
     fn begin_to_connect(&mut self) {
-        let pause = match self.idle_connections {
-            0 => Duration::ZERO,
-            // Delay the reconnect with exponential backoff, with jitter between half and all of the delay.
-            times => PAUSE_MAX
-                .min(Duration::from_millis(50) * 2u32.saturating_pow(times))
-                .mul_f64(0.5 + f64::from(random()) / f64::from(u32::MAX) / 2.0),
-        };
+        let pause = reconnect_backoff(self.idle_connections);
         self.idle_connections = self.idle_connections.saturating_add(1);
+
         let mut query = self.query.clone();
         query.extend(self.from.map(|from| format!("from={from}")));
         let mut request = plain(Method::GET, format!("/v1/watch?{}", query.join("&")), Retry::Idempotent);
         request.headers.extend(self.last.map(|last| ("last-event-id", last.to_string())));
+
         let client = self.client.clone();
         self.opening.spawn(async move {
             tokio::time::sleep(pause).await;
@@ -294,57 +304,82 @@ impl Watch {
         });
     }
 
+    /// Queues an event for delivery unless it is a duplicate, and advances the position at which the watch
+    /// would resume.
     fn receive(&mut self, received: Received) -> Result<(), WatchError> {
         let Some(connection) = &mut self.connection else { return Ok(()) };
-        let foreign = |endpoint: &str, what: String| {
-            WatchError::Failed(Cause::Foreign { endpoint: endpoint.to_owned(), what })
-        };
-        let endpoint = connection.endpoint.clone();
-        let wrong = |error: serde_json::Error| foreign(&endpoint, error.to_string());
-        let event = match received.kind.as_str() {
-            "put" => {
-                let Previous { prev } = serde_json::from_str(&received.data).map_err(wrong)?;
-                WatchEvent::Put { item: serde_json::from_str(&received.data).map_err(wrong)?, prev }
-            }
-            "delete" => {
-                let DeleteEvent { key, revision, prev } =
-                    serde_json::from_str(&received.data).map_err(wrong)?;
-                WatchEvent::Delete { key, revision, prev }
-            }
-            "progress" => {
-                let ProgressEvent { revision } = serde_json::from_str(&received.data).map_err(wrong)?;
-                WatchEvent::Progress { revision }
-            }
-            "compacted" => {
-                let CompactedEvent { oldest_revision } =
-                    serde_json::from_str(&received.data).map_err(wrong)?;
-                return Err(WatchError::Compacted { oldest_revision });
-            }
-            _ => return Ok(()), // ignore unknown event types, which newer nodes may send
-        };
+        let Some(event) = parse_event(&received, &connection.endpoint)? else { return Ok(()) };
         let is_change = !matches!(event, WatchEvent::Progress { .. });
+
         // A watch connection's first progress event only reports its starting revision, so it does not reset
         // the reconnect backoff.
         if is_change || std::mem::replace(&mut connection.has_progress, true) {
             self.idle_connections = 0;
         }
-        let is_duplicate = is_change && connection.duplicates > 0;
-        connection.duplicates -= usize::from(is_duplicate);
-        if !is_duplicate {
-            self.delivered += usize::from(is_change);
+
+        if !is_change {
+            self.ready.push_back(event);
+        } else if connection.duplicates > 0 {
+            connection.duplicates -= 1;
+        } else {
+            self.delivered += 1;
             self.ready.push_back(event);
         }
+
+        // Among the changes of a revision, only the last one has an ID.
         if let Some(id) = received.id {
-            let id = id
-                .parse()
-                .map_err(|_| foreign(&endpoint, format!("the event ID `{id}` is not a revision")))?;
+            let invalid = |_| foreign(&connection.endpoint, format!("the event ID `{id}` is not a revision"));
+            let revision: u64 = id.parse().map_err(invalid)?;
             if is_change {
-                (self.delivered, connection.duplicates) = (0, 0);
+                self.delivered = 0;
+                connection.duplicates = 0;
             }
-            self.last = Some(self.last.map_or(id, |last| last.max(id)));
+            // The node may lag behind the previous one, and report progress at an older revision.
+            self.last = Some(self.last.map_or(revision, |last| last.max(revision)));
         }
         Ok(())
     }
+}
+
+/// Returns the pause before a reconnection: exponential backoff, with jitter between half and all of it.
+fn reconnect_backoff(idle_connections: u32) -> Duration {
+    if idle_connections == 0 {
+        return Duration::ZERO;
+    }
+    let full = PAUSE_MAX.min(Duration::from_millis(50) * 2u32.saturating_pow(idle_connections));
+    full.mul_f64(0.5 + f64::from(random()) / f64::from(u32::MAX) / 2.0)
+}
+
+/// Parses a server-sent event. Returns `None` for an unknown event type, which a newer node may send.
+fn parse_event(received: &Received, endpoint: &str) -> Result<Option<WatchEvent>, WatchError> {
+    let data = received.data.as_str();
+    let malformed = |error: serde_json::Error| foreign(endpoint, error.to_string());
+
+    let event = match received.kind.as_str() {
+        "put" => {
+            let Previous { prev } = serde_json::from_str(data).map_err(malformed)?;
+            WatchEvent::Put { item: serde_json::from_str(data).map_err(malformed)?, prev }
+        }
+        "delete" => {
+            let DeleteEvent { key, revision, prev } = serde_json::from_str(data).map_err(malformed)?;
+            WatchEvent::Delete { key, revision, prev }
+        }
+        "progress" => {
+            let ProgressEvent { revision } = serde_json::from_str(data).map_err(malformed)?;
+            WatchEvent::Progress { revision }
+        }
+        "compacted" => {
+            let CompactedEvent { oldest_revision } = serde_json::from_str(data).map_err(malformed)?;
+            return Err(WatchError::Compacted { oldest_revision });
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(event))
+}
+
+/// Returns the error for an endpoint that sends an invalid event.
+fn foreign(endpoint: &str, what: String) -> WatchError {
+    WatchError::Failed(Cause::Foreign { endpoint: endpoint.to_owned(), what })
 }
 
 #[cfg(test)]

@@ -32,9 +32,11 @@ impl KeptLease {
     pub(super) async fn of(client: Client, lease: u64, ttl: Duration, mut sent_at: BootInstant) -> KeptLease {
         // After a slow grant, a valid lease could count as lost before its first renewal is confirmed.
         let now = BootInstant::now();
-        if sent_at.after(ttl / RENEWALS_PER_TTL) < now && client.keep_lease_within(lease, ttl).await.is_ok() {
+        let is_renewal_overdue = sent_at.after(ttl / RENEWALS_PER_TTL) < now;
+        if is_renewal_overdue && client.keep_lease_within(lease, ttl).await.is_ok() {
             sent_at = now;
         }
+
         let keep_alive = Arc::new(KeepAlive::start(client.clone(), lease, ttl, sent_at));
         KeptLease { client, keep_alive, is_closed: false }
     }
@@ -74,7 +76,9 @@ impl Drop for KeptLease {
             return;
         }
         self.keep_alive.stop();
-        let (client, lease) = (self.client.clone(), self.lease());
+
+        let client = self.client.clone();
+        let lease = self.lease();
         self.keep_alive.in_background(async move {
             let _ = client.revoke_lease(lease).await; // if revoking fails, the lease still expires
         });

@@ -117,6 +117,7 @@ impl LockRequest {
         if let Some(why) = self.invalid.take() {
             return Err(WriteError::NotApplied(Cause::Invalid(why)));
         }
+
         if !self.is_lease_dedicated || self.wait.is_zero() {
             // Run the lock request in a task, so that it completes even if the caller is cancelled. A lock
             // that is granted after cancellation is dropped, and so released.
@@ -125,19 +126,25 @@ impl LockRequest {
                 .await
                 .unwrap_or_else(|error| Err(WriteError::Unknown(Cause::Invalid(error.to_string()))));
         }
+
+        // The lease is dedicated, so the caller revokes it if this request is cancelled.
         if self.given_lease.is_some() {
             return self.wait_for_grant(None).await;
         }
+
         // Renew the lease while waiting for the lock. If the caller dies or is cancelled, the lease ends,
         // which removes the caller from the lock's queue.
-        let own = self.client.session(self.ttl).await?;
-        self.wait_for_grant(Some(own)).await
+        let own_lease = self.client.session(self.ttl).await?;
+        self.wait_for_grant(Some(own_lease)).await
     }
 
-    async fn wait_for_grant(self, own: Option<KeptLease>) -> Result<Lock, WriteError> {
-        let keep_alive = own.as_ref().map(KeptLease::keep_alive).or_else(|| self.given_lease.clone());
+    /// Requests the lock with `own_lease` or the caller's lease, and returns its guard. Without either, the
+    /// cluster grants a lease together with the lock.
+    async fn wait_for_grant(self, own_lease: Option<KeptLease>) -> Result<Lock, WriteError> {
+        let keep_alive = own_lease.as_ref().map(KeptLease::keep_alive).or_else(|| self.given_lease.clone());
         let lease = keep_alive.as_ref().map(|keep_alive| keep_alive.lease());
-        let begun = BootInstant::now();
+
+        let sent_at = BootInstant::now();
         let held = match &keep_alive {
             Some(keep_alive) if self.wait > REQUEST_WAIT_MAX => {
                 let dedicated = lease.filter(|_| self.is_lease_dedicated);
@@ -152,19 +159,51 @@ impl LockRequest {
             }
             _ => self.request(lease, self.wait).await?,
         };
-        let (keep_alive, own) = match keep_alive {
-            Some(keep_alive) => (keep_alive, own),
+
+        let (keep_alive, own_lease) = match keep_alive {
+            Some(keep_alive) => (keep_alive, own_lease),
+            // Start renewing the lease that came with the lock.
             None => {
-                let own = KeptLease::of(self.client.clone(), held.lease, self.ttl, begun).await;
-                (own.keep_alive(), Some(own))
+                let granted = KeptLease::of(self.client.clone(), held.lease, self.ttl, sent_at).await;
+                (granted.keep_alive(), Some(granted))
             }
         };
-        Ok(Lock::new(self.client, self.name, held.token, keep_alive, own))
+        Ok(Lock::new(self.client, self.name, held.token, keep_alive, own_lease))
     }
 
     /// Sends one lock request that stays in the lock's queue for `wait`, and waits at most
     /// [`REQUEST_WAIT_MAX`] for the response.
     async fn request(&self, lease: Option<u64>, wait: Duration) -> Result<LockAnswer, WriteError> {
+        let request = self.http_request(lease, wait)?;
+        let deadline = deadline(&self.client, request.server_wait);
+        let transport = self.client.transport();
+        let into_error = |(outcome, cause)| WriteError::of(outcome, cause);
+
+        // Keep the call's state, so that `release_if_granted` can continue with the same write ID.
+        let mut call_state = transport.prepare(&request, deadline).await.map_err(into_error)?;
+        let result = transport.resume(&mut call_state, &request, deadline).await;
+
+        // A lease that serves only this request ends after a failure, and frees the lock. A shared one stays.
+        let may_be_granted = matches!(result, Err((Outcome::Unknown | Outcome::Applied, _)));
+        if may_be_granted
+            && !self.is_lease_dedicated
+            && let Some(keep_alive) = &self.given_lease
+        {
+            let cleanup = release_if_granted(
+                self.client.clone(),
+                self.name.clone(),
+                keep_alive.clone(),
+                call_state,
+                request,
+            );
+            keep_alive.in_background(cleanup);
+        }
+
+        let response = result.map_err(into_error)?;
+        parse(&response).map_err(WriteError::Applied)
+    }
+
+    fn http_request(&self, lease: Option<u64>, wait: Duration) -> Result<Request, WriteError> {
         let body = AcquireLock {
             lease,
             ttl: lease.is_none().then(|| duration_text(self.ttl)),
@@ -176,35 +215,20 @@ impl LockRequest {
             let short = &owner[..owner.floor_char_boundary(header::OWNER_BYTES_MAX)];
             request.headers.push((header::OWNER, percent::encode_segment(short)));
         }
+
         request.server_wait = wait.min(REQUEST_WAIT_MAX);
         // With a lease that the caller also uses for other things, even a lock request that does not wait for
         // the lock can stay unfinished for a long time: `release_if_granted` retries the request if its
         // response is lost.
         request.is_long_running = self.given_lease.is_some() || !wait.is_zero();
-        let deadline = deadline(&self.client, request.server_wait);
-        let transport = self.client.transport();
-        let into_error = |(outcome, cause)| WriteError::of(outcome, cause);
-        let mut progress = transport.prepare(&request, deadline).await.map_err(into_error)?;
-        let result = transport.resume(&mut progress, &request, deadline).await;
-        let shared = self.given_lease.as_ref().filter(|_| !self.is_lease_dedicated);
-        if let (Err((Outcome::Unknown | Outcome::Applied, _)), Some(keep_alive)) = (&result, shared) {
-            let cleanup = release_if_granted(
-                self.client.clone(),
-                self.name.clone(),
-                keep_alive.clone(),
-                progress,
-                request,
-            );
-            keep_alive.in_background(cleanup);
-        }
-        parse(&result.map_err(into_error)?).map_err(WriteError::Applied)
+        Ok(request)
     }
 }
 
 /// Returns the deadline for a lock request that starts now and waits up to `wait` at the node.
 fn deadline(client: &Client, wait: Duration) -> Instant {
-    let beyond = if wait.is_zero() { wait } else { wait + GRACE };
-    Instant::now() + client.timeout().max(beyond)
+    let wait_with_grace = if wait.is_zero() { Duration::ZERO } else { wait + GRACE };
+    Instant::now() + client.timeout().max(wait_with_grace)
 }
 
 /// Retries a lock request whose response was lost until its outcome is known, and releases the lock if it was
@@ -213,17 +237,14 @@ async fn release_if_granted(
     client: Client,
     name: String,
     keep_alive: Arc<KeepAlive>,
-    mut progress: CallState,
+    mut call_state: CallState,
     request: Request,
 ) {
     let lost = keep_alive.lost();
     let acquiring = async {
         loop {
-            match client
-                .transport()
-                .resume(&mut progress, &request, deadline(&client, request.server_wait))
-                .await
-            {
+            let deadline = deadline(&client, request.server_wait);
+            match client.transport().resume(&mut call_state, &request, deadline).await {
                 Ok(response) => return parse::<LockAnswer>(&response).ok(),
                 // The lock request was rejected, so there is no lock to release.
                 Err((_, Cause::Problem(problem))) if problem.status < 500 => return None,
@@ -231,10 +252,14 @@ async fn release_if_granted(
             }
         }
     };
+
+    // The end of the lease frees the lock too.
     let held = tokio::select! {
         held = acquiring => held,
         () = lost => None,
     };
+
+    // Dropping the guard releases the lock in the background.
     if let Some(held) = held {
         drop(Lock::new(client, name, held.token, keep_alive, None));
     }
@@ -260,7 +285,7 @@ pub struct Lock {
     /// keep-alives cannot confirm ownership, because the lease survives a forced release of the lock.
     ownership: Validity,
     /// The lease that was granted for this lock, unless the caller supplied one.
-    own: Option<KeptLease>,
+    own_lease: Option<KeptLease>,
     is_released: bool,
 }
 
@@ -271,14 +296,17 @@ impl Lock {
         name: String,
         token: u64,
         keep_alive: Arc<KeepAlive>,
-        own: Option<KeptLease>,
+        own_lease: Option<KeptLease>,
     ) -> Lock {
         let ttl = keep_alive.ttl();
         let interval = CHECK_INTERVAL_MAX.min(ttl / RENEWALS_PER_TTL);
         let schedule = Schedule { ttl, interval, retry_pause: interval / 4 };
-        let (reader, lock_name) = (client.clone(), name.clone());
+
+        let reader = client.clone();
+        let lock_name = name.clone();
         let ownership = Validity::start(schedule, BootInstant::now(), move |timeout| {
-            let (client, name) = (reader.clone(), lock_name.clone());
+            let client = reader.clone();
+            let name = lock_name.clone();
             async move {
                 match client.holds_lock(&name, token, timeout).await {
                     Ok(true) => Renewal::Valid,
@@ -287,7 +315,8 @@ impl Lock {
                 }
             }
         });
-        Lock { client, name, token, keep_alive, ownership, own, is_released: false }
+
+        Lock { client, name, token, keep_alive, ownership, own_lease, is_released: false }
     }
 
     /// Returns the lock's name.
@@ -320,7 +349,8 @@ impl Lock {
 
     /// Resolves when the lock's guaranteed remaining time drops to `time`.
     pub(crate) fn ends_within(&self, time: Duration) -> impl Future<Output = ()> + Send + 'static + use<> {
-        let (lease, ownership) = (self.keep_alive.ends_within(time), self.ownership.ends_within(time));
+        let lease = self.keep_alive.ends_within(time);
+        let ownership = self.ownership.ends_within(time);
         async move {
             tokio::select! {
                 () = lease => {}
@@ -332,14 +362,18 @@ impl Lock {
     /// Releases the lock, and waits for the cluster to confirm it.
     pub async fn release(mut self) -> Result<(), WriteError> {
         self.ownership.end();
-        if let Some(own) = self.own.take() {
+
+        // Revoking the lock's own lease releases the lock. If that fails, the lease still expires.
+        if let Some(own_lease) = self.own_lease.take() {
             self.is_released = true;
-            return match own.close().await {
+            return match own_lease.close().await {
                 // The lock's lease had already expired, so the lock is no longer held.
                 Err(error) if error.cause().code() == Some(Code::LeaseNotFound) => Ok(()),
                 closed => closed,
             };
         }
+
+        // If this request fails or is cancelled, dropping the guard retries it in the background.
         self.client.release_lock(&self.name, self.token).await?;
         self.is_released = true;
         Ok(())
@@ -354,10 +388,13 @@ impl From<&Lock> for Fence {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        if self.is_released || self.own.is_some() {
+        if self.is_released || self.own_lease.is_some() {
             return; // the lock is already released, or dropping its own lease releases it
         }
-        let (client, name, token) = (self.client.clone(), std::mem::take(&mut self.name), self.token);
+
+        let client = self.client.clone();
+        let name = std::mem::take(&mut self.name);
+        let token = self.token;
         let lost = self.keep_alive.lost();
         self.keep_alive.in_background(async move {
             // The lock's lease belongs to the caller and stays alive, so it would hold the lock indefinitely.

@@ -32,19 +32,24 @@ pub(super) async fn acquire<F: Future<Output = Result<LockAnswer, WriteError>>>(
 ) -> Result<LockAnswer, WriteError> {
     let end = BootInstant::now().after(wait);
     let mut wait_max = if dedicated_lease.is_some() { QUEUE_WAIT_MAX } else { REQUEST_WAIT_MAX };
+
     loop {
+        // Once the time is up, a last request without a wait yields either the lock or the final error.
         let wait = end.left().min(wait_max);
         let error = match request(wait).await {
             Err(error) if !wait.is_zero() => error,
             result => return result,
         };
+
         let is_rejected = error.cause().problem().is_some_and(|problem| problem.status == 400);
         match (&error, dedicated_lease) {
             // This client is no longer in the lock's queue, so there is no point in polling the lock.
             _ if matches!(error.cause().code(), Some(Code::LockBusy | Code::LockLost)) => {}
+            // An older node has rejected the long wait.
             (WriteError::NotApplied(_), _) if is_rejected && wait > REQUEST_WAIT_MAX => {
                 wait_max = REQUEST_WAIT_MAX;
             }
+            // The request may still be in the queue, where the lease identifies it.
             (WriteError::Unknown(_) | WriteError::Applied(_), Some(lease)) => {
                 if let Some(held) = poll(client, name, lease, end).await? {
                     return Ok(held);
@@ -67,15 +72,21 @@ async fn poll(
         match client.lock_state(name).await {
             Ok(state) => match state.holder {
                 Some(holder) if holder.lease == lease => {
-                    let (token, ttl_ms) = (holder.token, holder.ttl_ms);
-                    return Ok(Some(LockAnswer { name: state.name, token, lease, ttl_ms }));
+                    return Ok(Some(LockAnswer {
+                        name: state.name,
+                        token: holder.token,
+                        lease,
+                        ttl_ms: holder.ttl_ms,
+                    }));
                 }
                 _ if state.waiting == 0 => break,
                 _ => {}
             },
+            // The read was rejected, so polling cannot tell whether the lock is granted.
             Err(error) if error.cause.problem().is_some_and(|problem| problem.status < 500) => {
                 return Err(WriteError::Unknown(error.cause));
             }
+            // An outage may be temporary, and the queue entry survives it.
             Err(_) => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -93,8 +93,8 @@ impl Drop for Validity {
     }
 }
 
-/// Keeps sending renewals, even while earlier ones are pending. Otherwise, the delays of two slow responses
-/// would add up.
+/// Extends the deadline in `shared` until the lease or lock is lost. Renewals are sent even while earlier
+/// ones are pending. Otherwise, the delays of two slow responses would add up.
 async fn renew_until_lost<F: Future<Output = Renewal> + Send + 'static>(
     schedule: Schedule,
     since: BootInstant,
@@ -102,34 +102,44 @@ async fn renew_until_lost<F: Future<Output = Renewal> + Send + 'static>(
     shared: &watch::Sender<Option<BootInstant>>,
 ) {
     let mut until = since.after(schedule.ttl);
-    let mut next = since.after(schedule.interval);
+    let mut next_renewal = since.after(schedule.interval);
     let mut pending = JoinSet::<(Renewal, BootInstant)>::new();
+
     loop {
+        // Wait until a renewal finishes, the next one is due, or the validity ends.
         let finished = tokio::select! {
             Some(finished) = pending.join_next() => finished.ok(),
-            () = next.min(until).wait() => None,
+            () = next_renewal.min(until).wait() => None,
         };
+
+        // The guard may already have reported the loss, so even a successful renewal is too late.
         if until.left().is_zero() {
             return;
         }
+
         match finished {
-            Some((Renewal::Valid, sent)) => {
-                until = until.max(sent.after(schedule.ttl));
+            Some((Renewal::Valid, sent_at)) => {
+                until = until.max(sent_at.after(schedule.ttl));
+                // A renewal that is still pending has already scheduled the next one.
                 if pending.is_empty() {
-                    next = sent.after(schedule.interval);
+                    next_renewal = sent_at.after(schedule.interval);
                 }
                 shared.send_if_modified(|shared| {
+                    // `Validity::end` may have set `None` in the meantime, which must stay.
                     *shared = shared.map(|_| until);
                     false // wake waiting tasks only if the lease or lock is lost
                 });
             }
             Some((Renewal::Lost, _)) => return,
-            Some((Renewal::Failed, _)) => next = next.min(BootInstant::now().after(schedule.retry_pause)),
+            Some((Renewal::Failed, _)) => {
+                next_renewal = next_renewal.min(BootInstant::now().after(schedule.retry_pause))
+            }
+            // Send a renewal, and schedule another one in case it gets no response.
             None => {
-                let sent = BootInstant::now();
-                next = sent.after(schedule.ttl / TIMEOUTS_PER_TTL);
+                let sent_at = BootInstant::now();
+                next_renewal = sent_at.after(schedule.ttl / TIMEOUTS_PER_TTL);
                 let renewing = renew(schedule.ttl);
-                pending.spawn(async move { (renewing.await, sent) });
+                pending.spawn(async move { (renewing.await, sent_at) });
             }
         }
     }
