@@ -38,9 +38,12 @@ impl Baseline {
         let mut command = Command::new(program);
         command.arg(SUBCOMMAND).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().map_err(failed)?;
+
         let mut address = String::new();
-        let said = child.stdout.take().map(std::io::BufReader::new);
-        let read = said.map_or(Ok(0), |mut said| said.read_line(&mut address));
+        let stdout = child.stdout.take().map(std::io::BufReader::new);
+        let read = stdout.map_or(Ok(0), |mut stdout| stdout.read_line(&mut address));
+
+        // Create the guard before checking the result, so that an error kills the process.
         let baseline = Baseline { child, address: address.trim().to_owned() };
         match read {
             Ok(_) if !baseline.address.is_empty() => Ok(baseline),
@@ -80,11 +83,12 @@ pub async fn serve() -> std::io::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     println!("{}", listener.local_addr()?);
     let router = Router::new().fallback(respond);
+
     let ended = tokio::task::spawn_blocking(|| std::io::copy(&mut std::io::stdin(), &mut std::io::sink()));
     let mut ended = std::pin::pin!(ended);
     loop {
         tokio::select! {
-            accepted = listener.accept() => drop(tokio::spawn(speak(accepted?.0, router.clone()))),
+            accepted = listener.accept() => drop(tokio::spawn(serve_connection(accepted?.0, router.clone()))),
             // Standard input has closed, so the parent process is gone.
             _ = &mut ended => return Ok(()),
         }
@@ -93,7 +97,7 @@ pub async fn serve() -> std::io::Result<()> {
 
 /// Serves one connection of the baseline server with a Balsa node's HTTP settings, but without a node's
 /// limits.
-async fn speak(stream: TcpStream, router: Router) {
+async fn serve_connection(stream: TcpStream, router: Router) {
     let _ = stream.set_nodelay(true);
     let mut http = http1::Builder::new();
     http.half_close(true).max_buf_size(HEAD_BYTES_MAX).header_read_timeout(None);

@@ -59,17 +59,19 @@ fn connector() -> Result<&'static TlsConnector, &'static SetupError> {
 }
 
 async fn dial(endpoint: &str) -> io::Result<Stream> {
-    let address = endpoint.strip_prefix(HTTPS);
-    let (host, port) = balsa_wire::address::host_and_port(address.unwrap_or(endpoint))
+    let tls_address = endpoint.strip_prefix(HTTPS);
+    let (host, port) = balsa_wire::address::host_and_port(tls_address.unwrap_or(endpoint))
         .map(|(host, port)| (host.to_owned(), port))
         .ok_or_else(|| io::Error::other(format!("{endpoint} is not HOST:PORT")))?;
+
     let name = host.clone();
     let found = tokio::task::spawn_blocking(move || balsa_sys::lookup_host(&name, port)).await??;
     let stream = TcpStream::connect(&found[..]).await?;
     stream.set_nodelay(true)?;
-    if address.is_none() {
+    if tls_address.is_none() {
         return Ok(Box::new(stream));
     }
+
     let name = ServerName::try_from(host).map_err(io::Error::other)?;
     let connector = connector().map_err(io::Error::other)?;
     Ok(Box::new(connector.connect(name, stream).await?))
@@ -89,18 +91,21 @@ impl Connection {
         *request.method_mut() = prepared.method.clone();
         *request.uri_mut() = prepared.uri.clone();
         *request.headers_mut() = prepared.headers.clone();
+
         let mut responding = pin!(async {
             sender.ready().await?;
             let response = sender.send_request(request).await?;
             let status = response.status().as_u16();
-            Ok(BenchResponse { status, body: whole(response.into_body()).await? })
+            Ok(BenchResponse { status, body: read_body(response.into_body()).await? })
         });
+
         // Poll hyper's request future and its connection driver in the same task, to avoid a cross-task
         // wakeup per request.
         poll_fn(|cx| {
             if let Poll::Ready(responded) = responding.as_mut().poll(cx) {
                 return Poll::Ready(responded);
             }
+            // The driver may deliver the response as it ends, so the request is polled again after it.
             let ended = driver.as_mut().poll(cx);
             match (responding.as_mut().poll(cx), ended) {
                 (Poll::Pending, Poll::Ready(ended)) => Poll::Ready(Err(match ended {
@@ -115,7 +120,7 @@ impl Connection {
 }
 
 /// Reads a response body, without copying it if it arrives in a single frame.
-async fn whole(mut body: Incoming) -> Result<Bytes, hyper::Error> {
+async fn read_body(mut body: Incoming) -> Result<Bytes, hyper::Error> {
     let mut first = Bytes::new();
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else { continue };

@@ -31,7 +31,8 @@ fn parse(stat: &str) -> Option<Duration> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_ascii_whitespace().skip(11);
     let mut ticks = || fields.next()?.parse::<u64>().ok();
-    let (user, system) = (ticks()?, ticks()?);
+    let user = ticks()?;
+    let system = ticks()?;
     Some(Duration::from_millis((user + system) * 1_000 / TICKS_PER_SECOND))
 }
 

@@ -34,12 +34,14 @@ pub(super) async fn leader_state(target: &Target) -> Result<LeaderState, Failure
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         let uri = Uri::from_static(path);
         let request = Prepared { method, uri, headers, body: body.into(), response_bytes_min: 0 };
+
         let mut connection = Connection::open(address).await.map_err(|error| failed(error.to_string()))?;
         let response = connection.exchange(&request).await.map_err(|error| failed(error.to_string()))?;
-        let (term, leads) = of_response(target.kind, &response.body)
+        let (term, is_leader) = of_response(target.kind, &response.body)
             .map_err(|error| failed(format!("{error} in {}", String::from_utf8_lossy(&response.body))))?;
+
         seen.term = seen.term.max(term);
-        if leads {
+        if is_leader {
             seen.leader = at;
         }
     }

@@ -61,28 +61,39 @@ pub(super) async fn run(
     let from = Instant::now() + plan.warmup;
     let until = from + plan.duration;
     let tally = Arc::new(Mutex::new(Tally { from, until, latencies, errors: 0, first_error: None }));
+
     let mut loops = Vec::new();
     for (number, at) in spread(load.connections, target.endpoints.len(), leader).enumerate() {
-        let (address, requests) = (target.endpoints[at].clone(), requests[at].clone());
+        let address = target.endpoints[at].clone();
+        let requests = requests[at].clone();
         let keys = Keys::new(number as u64, requests.len());
-        loops.push(tokio::spawn(close_loop(address, requests, keys, tally.clone())));
+        loops.push(tokio::spawn(closed_loop(address, requests, keys, tally.clone())));
     }
+
+    // Sample the CPU times at both ends of the measurement window, which follows the warm-up.
     tokio::time::sleep_until(from.into()).await;
-    let (began, servers, own) = (Instant::now(), cpu::used_by_all(&target.pids)?, cpu::own());
+    let began = Instant::now();
+    let server_cpu_before = cpu::used_by_all(&target.pids)?;
+    let generator_cpu_before = cpu::own();
+
     tokio::time::sleep_until(until.into()).await;
     let seconds = began.elapsed().as_secs_f64();
-    let (servers, own) = (cpu::used_by_all(&target.pids)? - servers, cpu::own() - own);
+    let server_cpu = cpu::used_by_all(&target.pids)? - server_cpu_before;
+    let generator_cpu = cpu::own() - generator_cpu_before;
+
+    // Each connection stops by itself after its first result beyond the window.
     for ended in loops {
         ended.await.map_err(|error| Failure(format!("a connection's task failed: {error}")))?;
     }
+
     let mut tally = tally.lock();
     Ok(Measured {
         latencies: tally.latencies.clone(),
         errors: tally.errors,
         first_error: tally.first_error.take(),
         seconds,
-        server_cpu: (!target.pids.is_empty()).then_some(servers),
-        generator_cpu: own,
+        server_cpu: (!target.pids.is_empty()).then_some(server_cpu),
+        generator_cpu,
     })
 }
 
@@ -95,6 +106,7 @@ pub(super) async fn fill(plan: &Plan, target: &Target) -> Result<(), Failure> {
         let address = target.endpoints[at].clone();
         loops.push(tokio::spawn(fill_some(address, requests[at].clone(), next.clone())));
     }
+
     for ended in loops {
         ended.await.map_err(|error| Failure(format!("a connection's task failed: {error}")))??;
     }
@@ -104,6 +116,7 @@ pub(super) async fn fill(plan: &Plan, target: &Target) -> Result<(), Failure> {
 /// The number of connections that [`fill`] uses to write every key before the benchmark.
 const FILLING_CONNECTIONS: usize = 32;
 
+/// Writes keys over one connection until none is left. All connections take their key numbers from `next`.
 async fn fill_some(
     address: String,
     requests: Arc<[Prepared]>,
@@ -114,10 +127,10 @@ async fn fill_some(
     loop {
         let Some(request) = requests.get(next.fetch_add(1, Ordering::Relaxed)) else { return Ok(()) };
         let begun = Instant::now();
-        while let Err(rejected) = ask(&mut connection, request).await {
+        while let Err(failure) = send(&mut connection, request).await {
             // Retry a 503 for a while, because a cluster that has just started has no leader yet.
-            if rejected.status != Some(503) || begun.elapsed() > TIMEOUT {
-                return Err(failed(rejected.why));
+            if failure.status != Some(503) || begun.elapsed() > TIMEOUT {
+                return Err(failed(failure.why));
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -158,12 +171,14 @@ impl RequestFailure {
     }
 }
 
-async fn ask(connection: &mut Connection, request: &Prepared) -> Result<(), RequestFailure> {
+/// Sends one request, and fails unless the response is a success of the expected size.
+async fn send(connection: &mut Connection, request: &Prepared) -> Result<(), RequestFailure> {
     let response = match tokio::time::timeout(TIMEOUT, connection.exchange(request)).await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => return Err(RequestFailure::disconnected(error)),
         Err(_) => return Err(RequestFailure::disconnected(format!("no answer within {TIMEOUT:?}"))),
     };
+
     if response.status == 200 && response.body.len() >= request.response_bytes_min {
         return Ok(());
     }
@@ -172,29 +187,34 @@ async fn ask(connection: &mut Connection, request: &Prepared) -> Result<(), Requ
     Err(RequestFailure { why, status: Some(response.status) })
 }
 
-async fn close_loop(address: String, requests: Arc<[Prepared]>, mut keys: Keys, tally: Arc<Mutex<Tally>>) {
-    let mut standing: Option<Connection> = None;
+/// Sends requests over one connection until the measurement ends, and reconnects after a failure.
+async fn closed_loop(address: String, requests: Arc<[Prepared]>, mut keys: Keys, tally: Arc<Mutex<Tally>>) {
+    let mut open_connection: Option<Connection> = None;
     let mut began = Instant::now();
+
     loop {
-        let outcome = match &mut standing {
-            Some(connection) => ask(connection, &requests[keys.next()]).await,
+        let outcome = match &mut open_connection {
+            Some(connection) => send(connection, &requests[keys.next()]).await,
             None => match Connection::open(&address).await {
                 Ok(connection) => {
-                    standing = Some(connection);
+                    open_connection = Some(connection);
+                    // Connecting does not count towards the latency of the next request.
                     began = Instant::now();
                     continue;
                 }
                 Err(error) => Err(RequestFailure::disconnected(error)),
             },
         };
+
         let ended = Instant::now();
-        let broken = outcome.as_ref().is_err_and(|rejected| rejected.status.is_none());
+        let broken = outcome.as_ref().is_err_and(|failure| failure.status.is_none());
         if !tally.lock().note(began, ended, outcome) {
             return;
         }
+
         began = ended;
         if broken {
-            standing = None;
+            open_connection = None;
             tokio::time::sleep(PAUSE).await;
         }
     }

@@ -94,15 +94,18 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Figures)) -> Result<Report, Failur
     if plan.keys == 0 || plan.loads.iter().any(|load| load.connections == 0) {
         return Err(Failure("a benchmark needs at least one key and one connection".to_owned()));
     }
-    if let Some(nowhere) = plan.targets.iter().find(|target| target.endpoints.is_empty()) {
-        return Err(Failure(format!("{} has no endpoint", nowhere.kind.name())));
+    if let Some(target) = plan.targets.iter().find(|target| target.endpoints.is_empty()) {
+        return Err(Failure(format!("{} has no endpoint", target.kind.name())));
     }
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure(format!("cannot start a runtime: {error}")))?;
     runtime.block_on(async {
         for target in plan.targets.iter().filter(|target| target.kind != Kind::Baseline) {
             load::fill(plan, target).await?;
         }
+
+        // The targets take turns within each round, so that noise on the machine affects all of them.
         let mut rounds = Vec::new();
         for _ in 0..plan.rounds {
             for load in &plan.loads {

@@ -182,6 +182,7 @@ impl fmt::Display for Report {
                 write!(f, "  {ratio:.2} of the baseline")?;
             }
         }
+
         if let Some(error) = self.medians.iter().find_map(|figures| figures.first_error.as_ref()) {
             write!(f, "\nfirst error: {error}")?;
         }

@@ -64,14 +64,14 @@ pub(super) const HTTPS: &str = "https://";
 
 /// Returns the headers that every request to `endpoint` carries: the host and any bearer token.
 pub(super) fn headers(kind: Kind, endpoint: &str) -> Result<HeaderMap, hyper::http::Error> {
-    let (host, is_encrypted) =
-        (endpoint.strip_prefix(HTTPS).unwrap_or(endpoint), endpoint.starts_with(HTTPS));
+    let host = endpoint.strip_prefix(HTTPS).unwrap_or(endpoint);
+    let is_encrypted = endpoint.starts_with(HTTPS);
     let mut headers = HeaderMap::new();
     headers.insert(HOST, HeaderValue::try_from(host)?);
-    let token = (kind == Kind::Balsa)
-        .then(|| Token::from_environment(DEFAULTS.get()).for_endpoint(host, is_encrypted))
-        .flatten();
-    if let Some(token) = token {
+
+    if kind == Kind::Balsa
+        && let Some(token) = Token::from_environment(DEFAULTS.get()).for_endpoint(host, is_encrypted)
+    {
         headers.insert(AUTHORIZATION, HeaderValue::try_from(format!("Bearer {token}"))?);
     }
     Ok(headers)
@@ -87,15 +87,17 @@ pub(super) fn prepare(
     value_bytes: usize,
 ) -> Result<Prepared, hyper::http::Error> {
     let name = format!("{PREFIX}{key:05}");
+    // The two quotes of the JSON string count towards the value's size.
     let text = "v".repeat(value_bytes.saturating_sub(2));
+
     let (method, path, body) = match (kind, op) {
         (Kind::Balsa | Kind::Baseline, Op::Put) => {
             (Method::PUT, format!("/v1/kv/{name}"), format!("{{\"value\":\"{text}\"}}"))
         }
         (Kind::Balsa | Kind::Baseline, Op::Get) => (Method::GET, format!("/v1/kv/{name}"), String::new()),
         (Kind::Etcd, Op::Put) => {
-            let (key, value) =
-                (base64::encode(name.as_bytes()), base64::encode(format!("\"{text}\"").as_bytes()));
+            let key = base64::encode(name.as_bytes());
+            let value = base64::encode(format!("\"{text}\"").as_bytes());
             (Method::POST, "/v3/kv/put".to_owned(), format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}"))
         }
         (Kind::Etcd, Op::Get) => {
@@ -103,10 +105,12 @@ pub(super) fn prepare(
             (Method::POST, "/v3/kv/range".to_owned(), format!("{{\"key\":\"{key}\"}}"))
         }
     };
+
     let mut headers = headers.clone();
     if !body.is_empty() {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     }
+
     let response_bytes_min = match (kind, op) {
         (Kind::Baseline, _) => BASELINE_RESPONSE.len(),
         (_, Op::Get) => value_bytes,

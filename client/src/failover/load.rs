@@ -36,19 +36,24 @@ struct Operations<T> {
     skipped: u64,
 }
 
-/// A write that was acknowledged: its key, value and revision.
-type Acknowledged = (String, u64, u64);
+/// A write that was acknowledged.
+#[derive(Clone)]
+struct Acknowledged {
+    key: String,
+    value: u64,
+    revision: u64,
+}
 
 /// The acknowledged writes, from which reads pick their keys.
 #[derive(Default)]
 struct AcknowledgedWrites(Mutex<Vec<Acknowledged>>);
 
 impl AcknowledgedWrites {
-    fn put(&self, acknowledged: Acknowledged) {
+    fn add(&self, acknowledged: Acknowledged) {
         self.0.lock().push(acknowledged);
     }
 
-    fn any(&self) -> Option<Acknowledged> {
+    fn pick_random(&self) -> Option<Acknowledged> {
         let acknowledged_writes = self.0.lock();
         let at = crate::transport::random() as usize;
         (!acknowledged_writes.is_empty()).then(|| acknowledged_writes[at % acknowledged_writes.len()].clone())
@@ -61,16 +66,21 @@ impl Load {
         let clients = Arc::new(clients);
         let acknowledged_writes = Arc::new(AcknowledgedWrites::default());
         let (stop, stopped) = watch::channel(false);
-        let (prefix, shared_writes, writers) =
-            (plan.prefix.clone(), Arc::clone(&acknowledged_writes), Arc::clone(&clients));
+
+        let prefix = plan.prefix.clone();
+        let shared_writes = Arc::clone(&acknowledged_writes);
+        let writers = Arc::clone(&clients);
         let writes = run_schedule(plan.writes_per_second, plan.clients, stopped.clone(), move |number| {
             let client = writers[number as usize % writers.len()].clone();
             Some(write(client, format!("{prefix}/{number}"), number, Arc::clone(&shared_writes)))
         });
+
+        // No read starts before the first write has been acknowledged.
         let reads = run_schedule(plan.reads_per_second, plan.clients, stopped, move |number| {
             let client = clients[number as usize % clients.len()].clone();
-            acknowledged_writes.any().map(|acknowledged| read(client, acknowledged))
+            acknowledged_writes.pick_random().map(|acknowledged| read(client, acknowledged))
         });
+
         Ok(Load { stop, writes: tokio::spawn(writes), reads: tokio::spawn(reads) })
     }
 
@@ -134,7 +144,7 @@ async fn write(
     let started = Instant::now();
     let wrote = match client.put(key.as_str(), &value).await {
         Ok(response) => {
-            acknowledged_writes.put((key.clone(), value, response.revision));
+            acknowledged_writes.add(Acknowledged { key: key.clone(), value, revision: response.revision });
             WriteResult::Acknowledged { revision: response.revision }
         }
         Err(error) => WriteResult::Failed { outcome: error.outcome(), why: error.to_string() },
@@ -142,7 +152,7 @@ async fn write(
     Write { key, value, wrote, ended: Instant::now(), took: started.elapsed() }
 }
 
-async fn read(client: Client, (key, value, revision): Acknowledged) -> Read {
+async fn read(client: Client, Acknowledged { key, value, revision }: Acknowledged) -> Read {
     let started = Instant::now();
     let found = match client.get(key.as_str()).await {
         Ok(Some(item)) => match deviation(&item, value, Some(revision)) {
@@ -157,10 +167,10 @@ async fn read(client: Client, (key, value, revision): Acknowledged) -> Read {
 
 /// Describes how an item differs from the single write that created it. Returns `None` if it matches.
 pub(super) fn deviation(item: &Item, value: u64, revision: Option<u64>) -> Option<String> {
-    let right = item.version == 1
+    let is_intact = item.version == 1
         && item.create_revision == item.revision
         && revision.is_none_or(|revision| item.revision == revision)
         && item.json::<u64>().is_ok_and(|found| found == value);
     let was = revision.map_or_else(String::new, |revision| format!(" at revision {revision}"));
-    (!right).then(|| format!("written once as {value}{was}, but reads as {item:?}"))
+    (!is_intact).then(|| format!("written once as {value}{was}, but reads as {item:?}"))
 }

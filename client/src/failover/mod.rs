@@ -85,8 +85,8 @@ impl Plan {
     }
 
     fn client(&self) -> Result<Client, Failure> {
-        let building = Client::builder().endpoints(self.endpoints.clone()).timeout(self.timeout);
-        building.exactly_once(ExactlyOnce::Session).build().map_err(|error| Failure(error.to_string()))
+        let builder = Client::builder().endpoints(self.endpoints.clone()).timeout(self.timeout);
+        builder.exactly_once(ExactlyOnce::Session).build().map_err(|error| Failure(error.to_string()))
     }
 }
 
@@ -126,10 +126,12 @@ pub async fn measure(plan: &Plan, striker: &mut impl Striker) -> Result<Measurem
         for _ in 0..plan.strikes {
             tokio::time::sleep(plan.calm).await;
             let (leader, term) = wait_until_healthy(&client, plan.patience).await?;
-            let at = Instant::now();
+
+            let struck_at = Instant::now();
             striker.strike(&leader).await.map_err(Failure)?;
             wait_until_elected(&client, term, plan.patience).await?;
-            strikes.push(at);
+            strikes.push(struck_at);
+
             tokio::time::sleep(plan.calm).await;
             striker.heal(&leader).await.map_err(Failure)?;
         }
@@ -169,51 +171,53 @@ pub async fn measure_under_load(
         0 => Failure(why),
         errors => Failure(format!("{errors} operations failed, and no write was verified: {why}")),
     };
-    let moments = outcome.map_err(with_counts)?;
+    let fault_times = outcome.map_err(with_counts)?;
     let findings = verify::read_back(&client, &records.writes).await.map_err(with_counts)?;
     if plan.clean {
         verify::delete_all(&client, &records.writes).await?;
     }
-    Ok(Measurement { skipped: records.skipped, report: Report::of(records, findings, &moments) })
+    Ok(Measurement { skipped: records.skipped, report: Report::of(records, findings, &fault_times) })
 }
 
 /// Waits until all members are healthy and have caught up. Returns the leader and its term.
-async fn wait_until_healthy(client: &Client, patience: Duration) -> Result<(Member, u64), Failure> {
-    let whole = |seen: &ClusterAnswer| {
-        let healthy = seen.members.iter().all(|member| member.health == Health::Healthy);
-        let caught_up = seen.members.iter().all(|member| member.lag.is_some_and(|lag| lag < 1_000));
+async fn wait_until_healthy(client: &Client, timeout: Duration) -> Result<(Member, u64), Failure> {
+    let healthy_leader = |status: &ClusterAnswer| {
+        let healthy = status.members.iter().all(|member| member.health == Health::Healthy);
+        let caught_up = status.members.iter().all(|member| member.lag.is_some_and(|lag| lag < 1_000));
         // A follower repeats the leader's view, and behind a port mapping, the client may never reach the
         // leader.
-        let leader = seen.members.iter().find(|member| member.leader)?;
-        (healthy && caught_up).then(|| (leader.clone(), seen.term))
+        let leader = status.members.iter().find(|member| member.leader)?;
+        (healthy && caught_up).then(|| (leader.clone(), status.term))
     };
-    poll_until("all members to become healthy", client, patience, whole).await
+    poll_until("all members to become healthy", client, timeout, healthy_leader).await
 }
 
 /// Waits for a leader in a term after `term`. It may be the killed node, if that restarts quickly enough.
-async fn wait_until_elected(client: &Client, term: u64, patience: Duration) -> Result<(), Failure> {
-    let elected = |seen: &ClusterAnswer| (seen.leader.is_some() && seen.term > term).then_some(());
-    poll_until(&format!("a leader of a later term than {term}"), client, patience, elected).await
+async fn wait_until_elected(client: &Client, term: u64, timeout: Duration) -> Result<(), Failure> {
+    let elected = |status: &ClusterAnswer| (status.leader.is_some() && status.term > term).then_some(());
+    poll_until(&format!("a leader of a later term than {term}"), client, timeout, elected).await
 }
 
+/// Polls the cluster's status until `find` returns a value. `what` describes that value in the error.
 async fn poll_until<T>(
     what: &str,
     client: &Client,
-    patience: Duration,
-    look: impl Fn(&ClusterAnswer) -> Option<T>,
+    timeout: Duration,
+    find: impl Fn(&ClusterAnswer) -> Option<T>,
 ) -> Result<T, Failure> {
     let started = Instant::now();
     loop {
-        let seen = client.status().await;
-        if let Some(found) = seen.as_ref().ok().and_then(&look) {
+        let status = client.status().await;
+        if let Some(found) = status.as_ref().ok().and_then(&find) {
             return Ok(found);
         }
-        if started.elapsed() > patience {
-            let cause = match seen {
+
+        if started.elapsed() > timeout {
+            let cause = match status {
                 Ok(_) => "`balsa status` shows the state of each member".to_owned(),
                 Err(error) => format!("the last request failed: {error}"),
             };
-            return Err(Failure(format!("gave up waiting for {what} after {patience:?}; {cause}")));
+            return Err(Failure(format!("gave up waiting for {what} after {timeout:?}; {cause}")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

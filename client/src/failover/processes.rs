@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 #[derive(Debug)]
 pub struct Processes {
     binary: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
     nodes: Vec<Process>,
 }
 
@@ -30,17 +30,21 @@ impl Processes {
     /// Starts a local cluster. `binary` is the path of `balsa-node`, and the nodes' data goes in a new
     /// directory under `data`.
     pub fn start(binary: &Path, data: &Path) -> Result<Processes, Failure> {
-        let folder = data.join(format!("balsa-failover-test-{:08x}", crate::transport::random()));
-        std::fs::create_dir_all(&folder)
-            .map_err(|error| Failure(format!("cannot create the directory {}: {error}", folder.display())))?;
-        let mut cluster = Processes { binary: binary.to_owned(), folder, nodes: Vec::new() };
+        let dir = data.join(format!("balsa-failover-test-{:08x}", crate::transport::random()));
+        std::fs::create_dir_all(&dir)
+            .map_err(|error| Failure(format!("cannot create the directory {}: {error}", dir.display())))?;
+
+        // From here on, an error drops the cluster, which kills its nodes and removes the directory.
+        let mut cluster = Processes { binary: binary.to_owned(), dir, nodes: Vec::new() };
         let mut clients = free_addresses(2 * NODES)?;
         let peers = clients.split_off(NODES);
-        let named: Vec<String> =
+        let initial_peers: Vec<String> =
             peers.iter().enumerate().map(|(slot, peer)| format!("{slot}={peer}")).collect();
+
         for (slot, (client, peer)) in clients.into_iter().zip(&peers).enumerate() {
-            let data = cluster.folder.join(format!("node-{slot}")).display().to_string();
-            let (slot, initial) = (slot.to_string(), named.join(","));
+            let data = cluster.dir.join(format!("node-{slot}")).display().to_string();
+            let slot = slot.to_string();
+            let initial = initial_peers.join(",");
             let arguments = [
                 ["--slot", &slot],
                 ["--data", &data],
@@ -50,6 +54,7 @@ impl Processes {
                 ["--founding-wait-ms", "0"],
             ];
             let arguments = arguments.concat().into_iter().map(str::to_owned).collect();
+
             cluster.nodes.push(Process { address: client, arguments, child: None });
             let last = cluster.nodes.len() - 1;
             cluster.launch(last)?;
@@ -64,9 +69,10 @@ impl Processes {
 
     fn launch(&mut self, at: usize) -> Result<(), Failure> {
         let node = &mut self.nodes[at];
-        let log = self.folder.join(format!("node-{at}.log"));
+        let log = self.dir.join(format!("node-{at}.log"));
         let log = std::fs::File::options().create(true).append(true).open(&log);
         let log = log.map_err(|error| Failure(format!("cannot write a node's log: {error}")))?;
+
         let mut command = Command::new(&self.binary);
         command.arg("serve").args(&node.arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let child = command.kill_on_drop(true).spawn();
@@ -109,7 +115,7 @@ impl Drop for Processes {
                 let _ = child.start_kill(); // the node's process may have exited already
             }
         }
-        let _ = std::fs::remove_dir_all(&self.folder); // best-effort removal of the nodes' data
+        let _ = std::fs::remove_dir_all(&self.dir); // best-effort removal of the nodes' data
     }
 }
 

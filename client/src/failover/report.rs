@@ -1,7 +1,7 @@
 //! The report of a failover test, and its text form.
 
 use super::Failure;
-use super::record::{ReadResult, Records, WriteResult};
+use super::record::{Read, ReadResult, Records, Write, WriteResult};
 use super::verify::Findings;
 use balsa_wire::problem::Outcome;
 use serde::Serialize;
@@ -122,39 +122,10 @@ impl Report {
             unknown_applied: findings.unknown_applied,
             first_errors: Vec::new(),
         };
-        let mut acknowledged = Vec::new();
-        for write in records.writes {
-            report.operation_longest = report.operation_longest.max(write.took);
-            match write.wrote {
-                WriteResult::Acknowledged { .. } => {
-                    report.writes.ok += 1;
-                    acknowledged.push(write.ended);
-                }
-                WriteResult::Failed { outcome, why } => {
-                    match outcome {
-                        Outcome::NotApplied => report.writes.not_applied += 1,
-                        Outcome::Applied => report.writes.applied += 1,
-                        Outcome::Unknown => report.writes.unknown += 1,
-                    }
-                    report.tell(format!("{}: {why}", write.key));
-                }
-            }
-        }
-        for read in records.reads {
-            report.operation_longest = report.operation_longest.max(read.took);
-            match read.found {
-                ReadResult::Right => report.reads.ok += 1,
-                ReadResult::Wrong(why) => {
-                    report.reads.ok += 1;
-                    report.untrue.push(format!("read under load: {why}"));
-                }
-                ReadResult::Failed(why) => {
-                    report.reads.not_applied += 1;
-                    report.tell(why);
-                }
-            }
-        }
-        acknowledged.sort_unstable();
+
+        let acknowledged = report.count_writes(records.writes);
+        report.count_reads(records.reads);
+
         (report.gap_longest, report.gaps) = gaps(&acknowledged, strikes);
         report.pauses = pauses(&acknowledged, Instant::now(), SystemTime::now());
         report
@@ -190,7 +161,50 @@ impl Report {
         gaps.get(gaps.len() / 2).copied().unwrap_or_default()
     }
 
-    fn tell(&mut self, error: String) {
+    /// Counts the writes by outcome, and returns the sorted times of their acknowledgements.
+    fn count_writes(&mut self, writes: Vec<Write>) -> Vec<Instant> {
+        let mut acknowledged = Vec::new();
+        for write in writes {
+            self.operation_longest = self.operation_longest.max(write.took);
+            match write.wrote {
+                WriteResult::Acknowledged { .. } => {
+                    self.writes.ok += 1;
+                    acknowledged.push(write.ended);
+                }
+                WriteResult::Failed { outcome, why } => {
+                    match outcome {
+                        Outcome::NotApplied => self.writes.not_applied += 1,
+                        Outcome::Applied => self.writes.applied += 1,
+                        Outcome::Unknown => self.writes.unknown += 1,
+                    }
+                    self.note_error(format!("{}: {why}", write.key));
+                }
+            }
+        }
+
+        acknowledged.sort_unstable();
+        acknowledged
+    }
+
+    /// Counts the reads by outcome. A wrong result is a violation, and not a failed operation.
+    fn count_reads(&mut self, reads: Vec<Read>) {
+        for read in reads {
+            self.operation_longest = self.operation_longest.max(read.took);
+            match read.found {
+                ReadResult::Right => self.reads.ok += 1,
+                ReadResult::Wrong(why) => {
+                    self.reads.ok += 1;
+                    self.untrue.push(format!("read under load: {why}"));
+                }
+                ReadResult::Failed(why) => {
+                    self.reads.not_applied += 1;
+                    self.note_error(why);
+                }
+            }
+        }
+    }
+
+    fn note_error(&mut self, error: String) {
         if self.first_errors.len() < ERRORS_PRINTED {
             self.first_errors.push(error);
         }
@@ -202,11 +216,12 @@ impl Report {
 fn gaps(acknowledged: &[Instant], strikes: &[Instant]) -> (Duration, Vec<Duration>) {
     let pairs = || acknowledged.windows(2).map(|pair| (pair[0], pair[1]));
     let longest = |from: Option<Instant>, to: Option<Instant>| {
-        let meets = pairs().filter(|(before, after)| {
+        let overlapping = pairs().filter(|(before, after)| {
             from.is_none_or(|from| *after >= from) && to.is_none_or(|to| *before < to)
         });
-        meets.map(|(before, after)| after - before).max().unwrap_or_default()
+        overlapping.map(|(before, after)| after - before).max().unwrap_or_default()
     };
+
     let after_each = strikes.iter().enumerate();
     let after_each = after_each.map(|(at, strike)| longest(Some(*strike), strikes.get(at + 1).copied()));
     (longest(None, None), after_each.collect())
@@ -239,6 +254,7 @@ impl fmt::Display for Report {
             let Counts { ok, not_applied, applied, unknown } = counts;
             writeln!(f, "{name:<8}{:>7}{ok:>9}{not_applied:>14}{applied:>10}{unknown:>10}", counts.all())?;
         }
+
         writeln!(f, "strikes                            {:>8}", self.gaps.len())?;
         writeln!(f, "gap after a strike, median         {:>8} ms", self.gap_median().as_millis())?;
         let after_strikes = self.gaps.iter().max().copied().unwrap_or_default();
@@ -248,6 +264,7 @@ impl fmt::Display for Report {
         writeln!(f, "acknowledged writes lost           {:>8}", self.lost.len())?;
         writeln!(f, "writes not applied exactly once    {:>8}", self.twice.len())?;
         write!(f, "other violations                   {:>8}", self.untrue.len())?;
+
         let errors = self.first_errors.iter().map(String::as_str).collect();
         for (name, sentences) in [("violation", self.violations()), ("error", errors)] {
             for sentence in sentences.iter().take(ERRORS_PRINTED) {

@@ -27,6 +27,7 @@ pub(super) struct Findings {
 /// Smoke-tests put, get and delete on a key that the failover test's load does not use.
 pub(super) async fn basics(client: &Client, prefix: &str) -> Result<(), Failure> {
     let key = format!("{prefix}/basics");
+
     let put = client.put(key.as_str(), "exampleValue").await.map_err(write_failed)?;
     let item = client.get(key.as_str()).await.map_err(read_failed)?;
     let item = item.ok_or_else(|| Failure(format!("{key} was written, but not found")))?;
@@ -35,11 +36,13 @@ pub(super) async fn basics(client: &Client, prefix: &str) -> Result<(), Failure>
         "a read returns what was written",
     )?;
     check((item.revision, item.version) == (put.revision, 1), "a read returns the revision of the write")?;
+
     let rejected = client.put(key.as_str(), "other").if_absent().await;
     let rejected = rejected.err().and_then(|error| error.current_revision());
     check(rejected == Some(put.revision), "creating a key that exists is refused")?;
     let again = client.put(key.as_str(), &2).if_revision(put.revision).prev().await.map_err(write_failed)?;
     check(again.prev.is_some_and(|item| item.version == 1), "a write can return the previous value")?;
+
     let gone = client.delete(key.as_str()).await.map_err(write_failed)?;
     check(gone.deleted, "a delete finds the key")?;
     check(client.get(key.as_str()).await.map_err(read_failed)?.is_none(), "a deleted key is gone")
@@ -49,16 +52,17 @@ pub(super) async fn basics(client: &Client, prefix: &str) -> Result<(), Failure>
 pub(super) async fn read_back(client: &Client, writes: &[Write]) -> Result<Findings, Failure> {
     let mut readers = JoinSet::new();
     for reader in 0..READERS {
-        let mine: Vec<Write> = writes.iter().skip(reader).step_by(READERS).cloned().collect();
+        let share: Vec<Write> = writes.iter().skip(reader).step_by(READERS).cloned().collect();
         let client = client.clone();
         readers.spawn(async move {
             let mut findings = Findings::default();
-            for write in &mine {
+            for write in &share {
                 findings.read(&client, write).await?;
             }
             Ok::<_, Failure>(findings)
         });
     }
+
     let mut all = Findings::default();
     while let Some(found) = readers.join_next().await {
         let found = found.map_err(|error| Failure(format!("reading back failed: {error}")))??;
@@ -74,16 +78,17 @@ pub(super) async fn read_back(client: &Client, writes: &[Write]) -> Result<Findi
 pub(super) async fn delete_all(client: &Client, writes: &[Write]) -> Result<(), Failure> {
     let mut deleters = JoinSet::new();
     for deleter in 0..READERS {
-        let mine: Vec<String> =
+        let share: Vec<String> =
             writes.iter().skip(deleter).step_by(READERS).map(|write| write.key.clone()).collect();
         let client = client.clone();
         deleters.spawn(async move {
-            for key in mine {
+            for key in share {
                 client.delete(key).await.map_err(write_failed)?;
             }
             Ok::<_, Failure>(())
         });
     }
+
     while let Some(deleted) = deleters.join_next().await {
         deleted.map_err(|error| Failure(format!("deleting failed: {error}")))??;
     }
@@ -98,6 +103,7 @@ impl Findings {
             WriteResult::Acknowledged { revision } => Some(*revision),
             WriteResult::Failed { .. } => None,
         };
+
         let Some(item) = found else {
             let must_be_there = match &write.wrote {
                 WriteResult::Acknowledged { .. } => true,
@@ -108,6 +114,7 @@ impl Findings {
             }
             return Ok(());
         };
+
         if let Some(deviation) = deviation(&item, write.value, acknowledged) {
             self.twice.push(format!("{key}: {deviation}"));
         }
