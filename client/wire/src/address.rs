@@ -15,12 +15,15 @@ pub const PEER_PORT: u16 = 3300;
 pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     const BYTES_MAX: usize = 253 + 6; // the longest DNS name, plus a colon and a port
     let (host, port) = address.rsplit_once(':')?;
-    let (host, colons) = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+    let (host, is_bracketed) = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
         Some(host) => (host, true),
         None => (host, false),
     };
-    let fits = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_') || (colons && b == b':');
-    let is_host = !host.is_empty() && host.bytes().all(fits);
+
+    let is_host_byte =
+        |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_') || (is_bracketed && b == b':');
+    let is_host = !host.is_empty() && host.bytes().all(is_host_byte);
+    // `parse` alone would also accept a leading `+`.
     let is_number = port.bytes().all(|b| b.is_ascii_digit());
     let port = port.parse().ok().filter(|port| *port != 0)?;
     (is_host && is_number && address.len() <= BYTES_MAX).then_some((host, port))
@@ -59,6 +62,9 @@ pub fn with_path(text: &str) -> Result<String, String> {
     let Some(rest) = text.strip_prefix("http://") else { return endpoint(text) };
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let path = path.trim_end_matches('/');
+
+    // A URL of the API or the console is no path prefix. `endpoint` rejects it with advice, and handles plain
+    // `http://` without a path.
     let is_api_url = path.contains(['?', '#']) || matches!(path.split('/').nth(1), Some("v1" | "ui"));
     if is_api_url || (path.is_empty() && encrypted.is_none()) {
         return endpoint(text);
@@ -80,6 +86,8 @@ pub fn with_port(text: &str, missing: u16) -> Result<String, String> {
     let (scheme, rest) = text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme), rest));
     let (address, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let (user, address) = address.rsplit_once('@').map_or((None, address), |(user, at)| (Some(user), at));
+
+    // The suggestions come from a recursive call, so that they are valid themselves.
     match scheme.map(str::to_ascii_lowercase).as_deref() {
         None | Some("http") => {}
         Some("https") => return Err("only http:// can be used here".into()),
@@ -88,30 +96,36 @@ pub fn with_port(text: &str, missing: u16) -> Result<String, String> {
     if user.is_some() || !path.trim_end_matches('/').is_empty() {
         return Err(format!("give only host and port, as in {}", with_port(address, missing)?));
     }
+
+    let address = add_missing_port(address, missing, scheme.is_some())?;
+    match host_and_port(&address) {
+        Some(_) => Ok(address.to_ascii_lowercase()),
+        None => Err("use HOST:PORT, as in localhost:3000 or [::1]:3000".into()),
+    }
+}
+
+/// Appends the port `missing` to a bare host, and leaves `HOST:PORT` as it is. `is_url` says whether the
+/// address had a scheme.
+fn add_missing_port(address: &str, missing: u16, is_url: bool) -> Result<String, String> {
     let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
-    let address = match address.rsplit_once(':') {
+    match address.rsplit_once(':') {
         // `::1:3000` is a valid IPv6 address, but the user most likely means `[::1]:3000`.
         Some((host, port)) if is_ipv6(host) && port.parse::<u16>().is_ok() => {
-            return Err(format!("put the IPv6 address in brackets, as in [{host}]:{port}"));
+            Err(format!("put the IPv6 address in brackets, as in [{host}]:{port}"))
         }
-        Some(("", port)) => return Err(format!("add the host, as in localhost:{port}")),
-        Some(_) if !is_ipv6(address) && !address.ends_with(']') => address.to_owned(),
-        None if address.parse::<u16>().is_ok() => {
-            return Err(format!("add the host, as in localhost:{address}"));
-        }
+        Some(("", port)) => Err(format!("add the host, as in localhost:{port}")),
+        // The last colon is not inside an IPv6 address, so a port follows it.
+        Some(_) if !is_ipv6(address) && !address.ends_with(']') => Ok(address.to_owned()),
+        None if address.parse::<u16>().is_ok() => Err(format!("add the host, as in localhost:{address}")),
         _ => {
             let host = if is_ipv6(address) { format!("[{address}]") } else { address.to_owned() };
             // A URL without a port means port 80, which is not a node's default. Require the port instead of
             // guessing.
-            if scheme.is_some() && !host.is_empty() {
+            if is_url && !host.is_empty() {
                 return Err(format!("add the port, as in http://{host}:{missing}"));
             }
-            format!("{host}:{missing}")
+            Ok(format!("{host}:{missing}"))
         }
-    };
-    match host_and_port(&address) {
-        Some(_) => Ok(address.to_ascii_lowercase()),
-        None => Err("use HOST:PORT, as in localhost:3000 or [::1]:3000".into()),
     }
 }
 

@@ -152,14 +152,15 @@ impl Writer {
     /// Starts a backup with optional metadata. If that announces a [`Trailer`], the caller must write it
     /// after the end frame.
     pub fn begin_with(header: &Header, extensions: Extensions) -> (Writer, Vec<u8>) {
-        let header = &HeaderFrame { header: header.clone(), extensions };
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&FORMAT.to_le_bytes());
         let mut writer = Writer { checksum: xxh3_64(&bytes), totals: Totals::default() };
+
         // The backup header contains only strings and numbers, so serializing it cannot fail.
-        let header = serde_json::to_vec(header).unwrap_or_default();
-        bytes.extend_from_slice(&writer.head(KIND_HEADER, &header));
-        bytes.extend_from_slice(&header);
+        let frame = HeaderFrame { header: header.clone(), extensions };
+        let payload = serde_json::to_vec(&frame).unwrap_or_default();
+        bytes.extend_from_slice(&writer.head(KIND_HEADER, &payload));
+        bytes.extend_from_slice(&payload);
         (writer, bytes)
     }
 
@@ -226,6 +227,7 @@ impl Trailer {
     }
 }
 
+/// Computes a frame's checksum, which covers everything but the checksum field itself.
 fn checksum(seed: u64, head: &[u8], payload: &[u8]) -> u64 {
     let mut hash = Xxh3::with_seed(seed);
     hash.update(&head[8..]);
@@ -312,6 +314,7 @@ pub fn mistaken(start: &[u8]) -> Option<String> {
         (b"BZh", "bzip2"),
         (b"\x04\x22\x4D\x18", "lz4"),
     ];
+
     if let Some((_, program)) = COMPRESSED.into_iter().find(|(magic, _)| start.starts_with(magic)) {
         return Some(format!("it is compressed, and `{program} -dc` decompresses it"));
     }
@@ -324,6 +327,7 @@ pub fn mistaken(start: &[u8]) -> Option<String> {
                 .into(),
         );
     }
+
     // A text file is most likely a server's error response that was saved instead of a backup.
     let text = start.utf8_chunks().next()?.valid().lines().next()?;
     let text: String = text.chars().take_while(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect();
@@ -402,14 +406,17 @@ impl Reader {
                     Err(BackupError::TooLong { at: self.taken })
                 };
             }
-            let take = input.len().min(self.wanted - self.part.len());
-            let (taken, rest) = input.split_at(take);
+
+            // Collect the current part, which may arrive in any number of calls.
+            let count = input.len().min(self.wanted - self.part.len());
+            let (taken, rest) = input.split_at(count);
             self.part.extend_from_slice(taken);
-            self.taken += take as u64;
+            self.taken += count as u64;
             *input = rest;
             if self.part.len() < self.wanted {
                 return Ok(None);
             }
+
             if let Some(piece) = self.complete()? {
                 return Ok(Some(piece));
             }
@@ -447,6 +454,7 @@ impl Reader {
     pub fn finish(&self) -> Result<Totals, BackupError> {
         match self.stage {
             Stage::Ended => Ok(self.totals),
+            // Even a very short input counts as truncated only if it could be the start of a backup.
             Stage::Start if !MAGIC.starts_with(&self.part[..self.part.len().min(MAGIC.len())]) => {
                 Err(BackupError::NotABackup)
             }
@@ -464,64 +472,87 @@ impl Reader {
     /// part.
     fn complete(&mut self) -> Result<Option<Piece>, BackupError> {
         let part = std::mem::take(&mut self.part);
-        if let Some(trailer) = self.trailer.as_mut().filter(|_| self.stage != Stage::Trailer) {
+        // The trailer's digest covers everything before the trailer.
+        if self.stage != Stage::Trailer
+            && let Some(trailer) = &mut self.trailer
+        {
             trailer.update(&part);
         }
+
         match self.stage {
-            Stage::Start => {
-                let (magic, format) = part.split_at(MAGIC.len());
-                if magic != MAGIC {
-                    return Err(BackupError::NotABackup);
-                }
-                match number(format) as u32 {
-                    FORMAT => {}
-                    0 => return Err(BackupError::NotABackup),
-                    found => return Err(BackupError::NewerFormat { found }),
-                }
-                self.checksum = xxh3_64(&part);
-                self.expect_head();
-                Ok(None)
-            }
-            Stage::Head => {
-                let length = number(&part[9..]) as usize;
-                if length > FRAME_BYTES_MAX {
-                    return Err(self.damaged("its length is not possible"));
-                }
-                let mut head = [0; HEAD_BYTES];
-                head.copy_from_slice(&part);
-                self.stage = Stage::Payload { head };
-                self.wanted = length;
-                self.part.reserve(length.min(RESERVED_BYTES_MAX));
-                Ok(None)
-            }
-            Stage::Payload { head } => {
-                let expected = number(&head[..8]);
-                if checksum(self.checksum, &head, &part) != expected {
-                    return Err(self.damaged("its checksum does not match"));
-                }
-                self.checksum = expected;
-                let piece = self.read(head[8], part)?;
-                match (&piece, &self.trailer) {
-                    (Piece::End(_), Some(trailer)) => {
-                        self.stage = Stage::Trailer;
-                        self.wanted = trailer.padding_bytes() + Trailer::BYTES_MIN;
-                        self.frame_at = self.taken;
-                        return Ok(None);
-                    }
-                    (Piece::End(_), None) => self.stage = Stage::Ended,
-                    _ => self.expect_head(),
-                }
-                Ok(Some(piece))
-            }
-            Stage::Trailer => {
-                if self.trailer.take().map(Trailer::finish) != Some(part) {
-                    return Err(self.damaged("its padding or SHA-256 does not match"));
-                }
-                self.stage = Stage::Ended;
-                Ok(Some(Piece::End(self.totals)))
-            }
+            Stage::Start => self.complete_start(&part).map(|()| None),
+            Stage::Head => self.complete_head(&part).map(|()| None),
+            Stage::Payload { head } => self.complete_frame(head, part),
+            Stage::Trailer => self.complete_trailer(part).map(Some),
             Stage::Ended => Ok(None),
         }
+    }
+
+    /// Checks the magic and the format, whose hash seeds the chain of checksums.
+    fn complete_start(&mut self, start: &[u8]) -> Result<(), BackupError> {
+        let (magic, format) = start.split_at(MAGIC.len());
+        if magic != MAGIC {
+            return Err(BackupError::NotABackup);
+        }
+        match number(format) as u32 {
+            FORMAT => {}
+            0 => return Err(BackupError::NotABackup),
+            found => return Err(BackupError::NewerFormat { found }),
+        }
+
+        self.checksum = xxh3_64(start);
+        self.expect_head();
+        Ok(())
+    }
+
+    /// Reads a frame's length. It cannot be trusted yet, because the checksum also needs the payload.
+    fn complete_head(&mut self, part: &[u8]) -> Result<(), BackupError> {
+        let length = number(&part[9..]) as usize;
+        if length > FRAME_BYTES_MAX {
+            return Err(self.damaged("its length is not possible"));
+        }
+
+        let mut head = [0; HEAD_BYTES];
+        head.copy_from_slice(part);
+        self.stage = Stage::Payload { head };
+        self.wanted = length;
+        self.part.reserve(length.min(RESERVED_BYTES_MAX));
+        Ok(())
+    }
+
+    /// Verifies and parses a frame. Returns `None` for an end frame that a trailer must follow.
+    fn complete_frame(
+        &mut self,
+        head: [u8; HEAD_BYTES],
+        payload: Vec<u8>,
+    ) -> Result<Option<Piece>, BackupError> {
+        let expected = number(&head[..8]);
+        if checksum(self.checksum, &head, &payload) != expected {
+            return Err(self.damaged("its checksum does not match"));
+        }
+        self.checksum = expected;
+
+        let piece = self.parse_payload(head[8], payload)?;
+        match (&piece, &self.trailer) {
+            // `Piece::End` means that the backup is complete, so it waits until the trailer has been checked.
+            (Piece::End(_), Some(trailer)) => {
+                self.stage = Stage::Trailer;
+                self.wanted = trailer.padding_bytes() + Trailer::BYTES_MIN;
+                self.frame_at = self.taken;
+                return Ok(None);
+            }
+            (Piece::End(_), None) => self.stage = Stage::Ended,
+            _ => self.expect_head(),
+        }
+        Ok(Some(piece))
+    }
+
+    fn complete_trailer(&mut self, received: Vec<u8>) -> Result<Piece, BackupError> {
+        if self.trailer.take().map(Trailer::finish) != Some(received) {
+            return Err(self.damaged("its padding or SHA-256 does not match"));
+        }
+        self.stage = Stage::Ended;
+        Ok(Piece::End(self.totals))
     }
 
     fn expect_head(&mut self) {
@@ -530,7 +561,8 @@ impl Reader {
         self.frame_at = self.taken;
     }
 
-    fn read(&mut self, kind: u8, payload: Vec<u8>) -> Result<Piece, BackupError> {
+    /// Parses a verified frame's payload. The header must be the first frame, and the only one of its kind.
+    fn parse_payload(&mut self, kind: u8, payload: Vec<u8>) -> Result<Piece, BackupError> {
         match kind {
             KIND_HEADER if self.header.is_none() => {
                 let frame: HeaderFrame =
@@ -548,10 +580,11 @@ impl Reader {
                 Ok(Piece::Chunk(payload))
             }
             KIND_END if self.header.is_some() => {
-                let sent = match payload.len() {
-                    END_BYTES => Totals { chunks: number(&payload[..8]), bytes: number(&payload[8..]) },
-                    _ => return Err(self.damaged("the end frame has the wrong length")),
-                };
+                if payload.len() != END_BYTES {
+                    return Err(self.damaged("the end frame has the wrong length"));
+                }
+
+                let sent = Totals { chunks: number(&payload[..8]), bytes: number(&payload[8..]) };
                 if sent != self.totals {
                     return Err(
                         self.damaged("the number or length of its chunks does not match the end frame")

@@ -13,10 +13,12 @@ pub fn certificates(names: &[&str]) -> Vec<Vec<u8>> {
         .collect()
 }
 
+/// Returns the intact certificates of a PEM file, in DER.
 fn parse(file: &[u8]) -> Vec<Vec<u8>> {
     let certificate = |rest: &str| {
         let (body, _) = rest.split_once("-----END CERTIFICATE-----")?;
         let der = base64::decode(&body.split_whitespace().collect::<String>())?;
+
         // A certificate begins with its length, which shows whether a line is missing.
         let is_whole = match der[..] {
             [0x30, 0x81, length, ..] => der.len() == 3 + usize::from(length),

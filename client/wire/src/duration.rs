@@ -4,12 +4,14 @@
 /// Parses a duration into milliseconds. Returns `None` if the duration is invalid, overflows, or is not a
 /// whole number of milliseconds.
 pub fn parse_ms(text: &str) -> Option<u64> {
-    let (mut rest, mut total_ms) = (text, 0u64);
+    let mut rest = text;
+    let mut total_ms = 0u64;
     loop {
         let unit_at = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
         let (number, after) = rest.split_at(unit_at);
         let unit_bytes = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
         let (unit, next) = after.split_at(unit_bytes);
+
         total_ms = total_ms.checked_add(part_ms(number, unit)?)?;
         if next.is_empty() {
             return Some(total_ms);
@@ -18,6 +20,7 @@ pub fn parse_ms(text: &str) -> Option<u64> {
     }
 }
 
+/// Converts one number with its unit, such as `1.5` and `s`, to milliseconds.
 fn part_ms(number: &str, unit: &str) -> Option<u64> {
     let ms_per_unit: u64 = match unit {
         "ms" => 1,
@@ -30,10 +33,15 @@ fn part_ms(number: &str, unit: &str) -> Option<u64> {
     let Some((whole, decimals)) = number.split_once('.') else {
         return number.parse::<u64>().ok()?.checked_mul(ms_per_unit);
     };
+
+    // Integer arithmetic keeps the result exact.
     let scale = 10u64.checked_pow(u32::try_from(decimals.len()).ok()?)?;
     let decimals_ms = decimals.parse::<u64>().ok()?.checked_mul(ms_per_unit)?;
     let whole_ms = whole.parse::<u64>().ok()?.checked_mul(ms_per_unit)?;
-    decimals_ms.is_multiple_of(scale).then(|| whole_ms.checked_add(decimals_ms / scale))?
+    if !decimals_ms.is_multiple_of(scale) {
+        return None;
+    }
+    whole_ms.checked_add(decimals_ms / scale)
 }
 
 /// Formats a duration in the largest unit that represents it exactly. [`parse_ms`] can parse the result.

@@ -114,24 +114,30 @@ const FOREIGN_NAMES: [(&str, &str); 3] =
 /// Returns a warning that lists the unknown `BALSA_…` variables in the environment `variables`, or `None` if
 /// there are none.
 pub fn warning(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Option<String> {
-    let mut unknown: Vec<String> = variables
-        .into_iter()
-        .filter_map(|(name, value)| {
-            let (name, value) = (name.to_string_lossy().into_owned(), value.to_string_lossy());
-            let own = name.strip_prefix(PREFIX)?;
-            let is_this = |other: &str| own == other || other.ends_with('_') && own.starts_with(other);
-            let is_known = KNOWN.contains(&own)
-                || OTHERS.split(' ').any(is_this)
-                || is_kubernetes_service_variable(&name, &value)
-                || value.trim().is_empty(); // an empty variable counts as unset
-            (!is_known).then(|| match similar(own) {
-                Some(meant) => format!("{name} (did you mean {PREFIX}{meant}?)"),
-                None => name.clone(),
-            })
-        })
-        .collect();
+    let mut unknown: Vec<String> = Vec::new();
+    for (name, value) in variables {
+        let name = name.to_string_lossy();
+        let value = value.to_string_lossy();
+        let Some(unprefixed) = name.strip_prefix(PREFIX) else { continue };
+
+        // An empty variable counts as unset.
+        if is_known(unprefixed) || is_kubernetes_service_variable(&name, &value) || value.trim().is_empty() {
+            continue;
+        }
+        unknown.push(match similar(unprefixed) {
+            Some(meant) => format!("{name} (did you mean {PREFIX}{meant}?)"),
+            None => name.to_string(),
+        });
+    }
+
     unknown.sort();
     (!unknown.is_empty()).then(|| format!("unknown environment variables: {}", unknown.join(", ")))
+}
+
+/// Returns whether a name, without the prefix, is in [`KNOWN`] or matches an entry of [`OTHERS`].
+fn is_known(name: &str) -> bool {
+    let matches_entry = |entry: &str| name == entry || (entry.ends_with('_') && name.starts_with(entry));
+    KNOWN.contains(&name) || OTHERS.split(' ').any(matches_entry)
 }
 
 /// Returns whether Kubernetes injects this variable into Pods for a Service whose name starts with `balsa`.
@@ -149,18 +155,24 @@ fn is_kubernetes_service_variable(name: &str, value: &str) -> bool {
 /// A setting matches if it differs only by extra or missing words, such as a unit, if `name` is another
 /// server's name for it, or if the edit distance is small.
 pub fn similar(name: &str) -> Option<&'static str> {
-    let has = |whole: &str, words: &str| format!("_{whole}_").contains(&format!("_{words}_"));
-    let common =
-        |known: &str| if has(known, name) || has(name, known) { known.len().min(name.len()) } else { 0 };
-    let most = KNOWN.into_iter().map(common).max().filter(|most| *most > 0);
-    let mut alike = KNOWN.into_iter().filter(|known| Some(common(known)) == most);
-    if let (Some(only), None) = (alike.next(), alike.next()) {
+    // Prefer the setting with the longest run of words in common, unless several tie.
+    let has_words = |whole: &str, words: &str| format!("_{whole}_").contains(&format!("_{words}_"));
+    let common_bytes = |known: &str| {
+        if has_words(known, name) || has_words(name, known) { known.len().min(name.len()) } else { 0 }
+    };
+    let longest = KNOWN.into_iter().map(common_bytes).max().filter(|bytes| *bytes > 0);
+    let mut best = KNOWN.into_iter().filter(|known| Some(common_bytes(known)) == longest);
+    if let (Some(only), None) = (best.next(), best.next()) {
         return Some(only);
     }
-    let elsewhere = FOREIGN_NAMES.into_iter().find(|(elsewhere, _)| *elsewhere == name);
-    let nearest = || KNOWN.into_iter().min_by_key(|known| strsim::levenshtein(known, name));
-    let is_near = |known: &&str| 3 * strsim::levenshtein(known, name) <= name.len();
-    elsewhere.map(|(_, known)| known).or_else(|| nearest().filter(is_near))
+
+    if let Some((_, known)) = FOREIGN_NAMES.into_iter().find(|(foreign, _)| *foreign == name) {
+        return Some(known);
+    }
+
+    // Assume a typo if the edit distance is at most a third of the name's length.
+    let nearest = KNOWN.into_iter().min_by_key(|known| strsim::levenshtein(known, name))?;
+    (3 * strsim::levenshtein(nearest, name) <= name.len()).then_some(nearest)
 }
 
 #[cfg(test)]

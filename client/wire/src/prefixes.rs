@@ -38,22 +38,34 @@ impl PrefixRule {
 
     /// Validates this rule for a prefix. The error describes what is allowed.
     pub fn check(&self, prefix: &str) -> Result<(), String> {
-        Err(if !prefix.ends_with('/') || prefix.len() > PREFIX_BYTES_MAX {
-            format!(
+        if !prefix.ends_with('/') || prefix.len() > PREFIX_BYTES_MAX {
+            return Err(format!(
                 "the prefix must end with a slash, as in `shop/`, and have at most {PREFIX_BYTES_MAX} bytes"
-            )
-        } else if prefix.contains('*') && prefix != EACH_FOLDER || prefix.contains("{namespace}") {
-            format!("the only pattern is `{EACH_FOLDER}`, which stands for each top-level folder")
-        } else if *self == PrefixRule::default() {
-            "a rule needs `max_bytes`, `max_keys` or `keep_history`; to remove a rule, delete it".to_owned()
-        } else if prefix == EACH_FOLDER && self.keep_history.is_some() {
-            format!("`{EACH_FOLDER}` takes only quotas; name each prefix whose history is to be kept")
-        } else if self.keep_history.is_some_and(|bytes| (1..KEPT_BYTES_MIN).contains(&bytes)) {
-            "the kept history is a size of at least 1KiB, such as 10MiB, and not a number of changes or days"
-                .to_owned()
-        } else {
-            return Ok(());
-        })
+            ));
+        }
+        let is_other_pattern =
+            (prefix.contains('*') && prefix != EACH_FOLDER) || prefix.contains("{namespace}");
+        if is_other_pattern {
+            return Err(format!(
+                "the only pattern is `{EACH_FOLDER}`, which stands for each top-level folder"
+            ));
+        }
+
+        if *self == PrefixRule::default() {
+            return Err(
+                "a rule needs `max_bytes`, `max_keys` or `keep_history`; to remove a rule, delete it"
+                    .to_owned(),
+            );
+        }
+        if prefix == EACH_FOLDER && self.keep_history.is_some() {
+            return Err(format!(
+                "`{EACH_FOLDER}` takes only quotas; name each prefix whose history is to be kept"
+            ));
+        }
+        if self.keep_history.is_some_and(|bytes| (1..KEPT_BYTES_MIN).contains(&bytes)) {
+            return Err("the kept history is a size of at least 1KiB, such as 10MiB, and not a number of changes or days".to_owned());
+        }
+        Ok(())
     }
 }
 
@@ -83,6 +95,8 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, PrefixRule>, String> {
     let mut last_kept: Option<String> = None;
     for (prefix, rule) in parse_each(text)? {
         let rule = rule.map_err(|why| format!("for `{prefix}`, {why}"))?;
+
+        // The prefixes are sorted, so comparing with the previous kept one finds any nesting.
         if rule.keeps_history()
             && let Some(outer) = last_kept.replace(prefix.clone()).filter(|outer| prefix.starts_with(outer))
         {

@@ -46,6 +46,7 @@ impl Extend<RangeInclusive<u64>> for Revisions {
     fn extend<I: IntoIterator<Item = RangeInclusive<u64>>>(&mut self, ranges: I) {
         self.0.extend(ranges.into_iter().filter(|range| !range.is_empty()));
         self.0.sort_by_key(|range| *range.start());
+        // Merge each range into its predecessor if the two overlap or touch.
         self.0.dedup_by(|next, previous| {
             let touches = *next.start() <= previous.end().saturating_add(1);
             if touches {
@@ -71,10 +72,12 @@ impl FromStr for Revisions {
         let usage = || "expected revisions from 1 on, such as 7 or 2-4,7".to_owned();
         let number = |text: &str| text.trim().parse().ok().filter(|number| *number > 0).ok_or_else(usage);
         let range = |part: &str| {
-            let (first, last) = part.split_once(['-', '\u{2013}']).unwrap_or((part, part));
-            let (first, last): (u64, u64) = (number(first)?, number(last)?);
+            let (first, last) = part.split_once(['-', '\u{2013}']).unwrap_or((part, part)); // a hyphen or an en dash
+            let first: u64 = number(first)?;
+            let last: u64 = number(last)?;
             if first <= last { Ok(first..=last) } else { Err(format!("{first}-{last} runs backwards")) }
         };
+
         let set: Revisions = text
             .split([',', '\n'])
             .filter(|part| !part.trim().is_empty())

@@ -22,6 +22,7 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, PutRole>, String> {
 /// Validates a role. The error describes what is allowed.
 pub fn check(name: &str, role: &PutRole) -> Result<(), String> {
     check_name("the role's name", name)?;
+
     // The rules of the `admin` role are fixed. Accept them unchanged, so that a client can read the role,
     // edit its members and write it back.
     let is_everything = |rule: &Rule| rule.prefix.is_empty() && rule.can == [Right::Admin];
@@ -30,6 +31,7 @@ pub fn check(name: &str, role: &PutRole) -> Result<(), String> {
             "`allow` cannot be set for the role `admin`, which may do everything; set its `members`".into()
         );
     }
+
     role.members.iter().try_for_each(|member| check_member(member))?;
     role.allow.iter().try_for_each(check_rule)
 }
@@ -56,6 +58,7 @@ fn check_member(name: &str) -> Result<(), String> {
             _ => check_name("a member", name),
         };
     };
+
     let is_part = |part: &str| part == "*" || check_name("", part).is_ok();
     match account.split_once('/') {
         Some((namespace, account)) if is_part(namespace) && is_part(account) => Ok(()),

@@ -62,13 +62,18 @@ pub fn token_in(file: &[u8]) -> Result<String, &'static str> {
 /// secret where a path or an ID is expected, and error messages quote those arguments.
 pub fn masked(message: &str) -> String {
     let message = S3_SECRETS.iter().fold(message.to_owned(), |message, secret| message.replace(secret, MASK));
+    without_tokens(&without_passwords(&without_private_keys(&message)))
+}
+
+/// Masks the body of every PEM block with a private key. If the block has no end, masks the rest of it.
+fn without_private_keys(message: &str) -> String {
     let parts = message.split(BEGIN).map(|part| match part.split_once(DASHES) {
         Some((kind, rest)) if kind.ends_with(PRIVATE) => {
             format!("{kind}{DASHES}{MASK}{}", rest.find(DASHES).map_or("", |end| &rest[end..]))
         }
         _ => part.to_owned(),
     });
-    without_tokens(&without_passwords(&parts.collect::<Vec<_>>().join(BEGIN)))
+    parts.collect::<Vec<_>>().join(BEGIN)
 }
 
 /// Masks the credentials in every URL of the form `SCHEME://USER:PASSWORD@HOST`. A password may contain
@@ -93,25 +98,39 @@ fn has_password(text: &str) -> bool {
 
 fn without_tokens(message: &str) -> String {
     let is_between_words = |letter: char| !letter.is_ascii_alphanumeric() && !"._-".contains(letter);
-    let pieces = message.split_inclusive(is_between_words).flat_map(|piece| {
+
+    let mut masked = String::new();
+    for piece in message.split_inclusive(is_between_words) {
+        // A dot is part of a JWT, but at the end of a word it ends the sentence.
         let word = piece.trim_end_matches(is_between_words).trim_end_matches('.');
         let secret = secret_in(word);
-        [&word[..word.len() - secret.len()], if secret.is_empty() { "" } else { MASK }, &piece[word.len()..]]
-    });
-    pieces.collect()
+
+        masked.push_str(&word[..word.len() - secret.len()]);
+        if !secret.is_empty() {
+            masked.push_str(MASK);
+        }
+        masked.push_str(&piece[word.len()..]);
+    }
+    masked
 }
 
 /// Returns the secret suffix of `word`: the last part of `balsa_ID_SECRET` or of an age key, or the signature
 /// of a JWT. Returns an empty string if there is none.
 fn secret_in(word: &str) -> &str {
-    let own =
-        word.split_once(TOKEN_PREFIX).and_then(|(_, rest)| rest.split_once('_')).filter(|(id, secret)| {
-            id.len() == ID_LENGTH
-                && secret.bytes().take_while(u8::is_ascii_alphanumeric).count() >= SECRET_LENGTH_MIN
-        });
-    let signed = || word.split_once("eyJ")?.1.splitn(3, '.').nth(2); // a JWT starts with `eyJ`, which is `{"` in base64
-    let age_key = || Some(word.split_once(AGE_KEY_PREFIX)?.1);
-    own.map(|(_, secret)| secret).or_else(age_key).or_else(signed).unwrap_or_default()
+    if let Some((_, token)) = word.split_once(TOKEN_PREFIX)
+        && let Some((id, secret)) = token.split_once('_')
+        && id.len() == ID_LENGTH
+        && secret.bytes().take_while(u8::is_ascii_alphanumeric).count() >= SECRET_LENGTH_MIN
+    {
+        return secret;
+    }
+
+    if let Some((_, key)) = word.split_once(AGE_KEY_PREFIX) {
+        return key;
+    }
+
+    // A JWT starts with `eyJ`, which is `{"` in base64. Its third part is the signature.
+    word.split_once("eyJ").and_then(|(_, jwt)| jwt.splitn(3, '.').nth(2)).unwrap_or_default()
 }
 
 #[cfg(test)]

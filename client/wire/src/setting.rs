@@ -27,6 +27,7 @@ pub fn path(text: &OsStr) -> Result<PathBuf, String> {
     if literal.exists() || text.to_str().is_none() {
         return Ok(literal);
     }
+
     let path = given(text)?;
     let in_home = path.strip_prefix('~').filter(|rest| rest.is_empty() || rest.starts_with('/'));
     match (in_home, std::env::home_dir()) {

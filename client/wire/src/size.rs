@@ -17,6 +17,7 @@ pub fn number(text: &str) -> Option<u64> {
         let are_thousands = (1..=3).contains(&first.len()) && groups.split(',').all(|group| group.len() == 3);
         return text.replace(',', "").parse().ok().filter(|_| are_thousands);
     }
+
     let in_powers_of_ten = || text.parse().ok().filter(|_| text.contains(['e', 'E']));
     text.parse().ok().or_else(|| in_powers_of_ten().and_then(exact))
 }
@@ -33,6 +34,7 @@ fn with_unit(text: &str) -> Result<u64, String> {
     let (count, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(wrong)?);
     let count = count.trim();
     let count = number(count).map(|count| count as f64).or_else(|| count.parse().ok()).ok_or_else(wrong)?;
+
     let unit = unit.to_uppercase();
     let unit = unit.strip_suffix('B').unwrap_or(&unit);
     let power = match unit {
@@ -43,6 +45,8 @@ fn with_unit(text: &str) -> Result<u64, String> {
         "T" | "TI" => 4,
         _ => return Err(wrong()),
     };
+
+    // Without an `i`, as in `16M` or `16MB`, the unit may be decimal or binary.
     let bytes = |base: f64| exact(count * base.powi(power)).ok_or_else(wrong);
     match unit.len() {
         1 => Err(format!(

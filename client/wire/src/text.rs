@@ -12,9 +12,10 @@ pub fn decoded(bytes: Vec<u8>) -> Option<String> {
         Some([0xFE, 0xFF]) => u16::from_be_bytes,
         _ => return String::from_utf8(bytes).ok(),
     };
-    let (units, half) = bytes[2..].as_chunks();
+
+    let (units, odd_byte) = bytes[2..].as_chunks();
     let units: Vec<u16> = units.iter().copied().map(unit).collect();
-    String::from_utf16(&units).ok().filter(|_| half.is_empty())
+    String::from_utf16(&units).ok().filter(|_| odd_byte.is_empty())
 }
 
 #[cfg(test)]

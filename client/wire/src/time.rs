@@ -28,21 +28,15 @@ impl Moment {
         if let Ok(revision) = text.trim().parse() {
             return Ok(Moment::Revision(revision));
         }
+
         let text = text.trim().to_uppercase();
         let (text, zone) = split_utc(&text, zone);
         let ms = match text.split_once(':') {
             _ if text == "NOW" => Some(now_ms),
-            Some((hour, rest)) if hour.len() <= 2 => {
-                let on = |date| format!("{date}T{hour:0>2}:{}", rest.replace(' ', ""));
-                // "Today" is the date in the zone of the time.
-                let offset =
-                    Pieces::parse(&on(Date::ZERO)).ok().and_then(|pieces| pieces.to_numeric_offset());
-                let today =
-                    offset.unwrap_or(zone.to_offset(timestamp(now_ms))).to_datetime(timestamp(now_ms)).date();
-                instant(&on(today), zone)
-            }
+            Some((hour, rest)) if hour.len() <= 2 => time_of_today(hour, rest, now_ms, zone),
             _ => age_ms(text).map(|age_ms| now_ms.saturating_sub(age_ms)).or_else(|| instant(text, zone)),
         };
+
         match ms {
             Some(ms) if ms <= now_ms + SKEW_MS => Ok(Moment::Time(ms)),
             Some(ms) => Err(format!(
@@ -82,6 +76,18 @@ pub(crate) fn now_ms() -> u64 {
 /// Removes a trailing `UTC`, which overrides `zone`.
 fn split_utc<'a>(text: &'a str, zone: &'a TimeZone) -> (&'a str, &'a TimeZone) {
     text.strip_suffix("UTC").map_or((text, zone), |text| (text.trim_end(), &UTC))
+}
+
+/// Parses a time without a date, which is split at its first colon. `rest` may end with an offset.
+fn time_of_today(hour: &str, rest: &str, now_ms: u64, zone: &TimeZone) -> Option<u64> {
+    let on = |date: Date| format!("{date}T{hour:0>2}:{}", rest.replace(' ', ""));
+
+    // "Today" is the date in the zone of the time, so parse its offset first, with an arbitrary date.
+    let offset = Pieces::parse(&on(Date::ZERO)).ok().and_then(|pieces| pieces.to_numeric_offset());
+    let now = timestamp(now_ms);
+    let today = offset.unwrap_or(zone.to_offset(now)).to_datetime(now).date();
+
+    instant(&on(today), zone)
 }
 
 /// Parses an age such as `1h`, `90 min ago` or `2 days ago`.

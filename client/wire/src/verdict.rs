@@ -260,16 +260,17 @@ pub fn assess_quorum(
     diagnostics: &Diagnostics,
     platform: Platform<'_>,
 ) -> (Verdict, Vec<Finding>) {
-    let waits = seen.waiting_for.as_deref().unwrap_or("its peers");
     let (title, text) = match seen.phase {
         Phase::Founding | Phase::Joining => {
-            ("This node is not in a cluster yet.", format!("It is waiting for {waits}."))
+            let awaited = seen.waiting_for.as_deref().unwrap_or("its peers");
+            ("This node is not in a cluster yet.", format!("It is waiting for {awaited}."))
         }
         Phase::Removed => {
             let others = seen.members.iter().filter(|member| Some(&member.id) != seen.node.as_ref());
             let others: Vec<&str> = others.map(|member| member.client_address.as_str()).collect();
-            let ask = if others.is_empty() { "another node".to_owned() } else { others.join(" or ") };
-            ("This node was removed from the cluster.", format!("Send requests to {ask} instead."))
+            let alternatives =
+                if others.is_empty() { "another node".to_owned() } else { others.join(" or ") };
+            ("This node was removed from the cluster.", format!("Send requests to {alternatives} instead."))
         }
         Phase::Stopping => ("This node is stopping.", "Send requests to another node.".to_owned()),
         Phase::Running | Phase::Other => {
@@ -303,16 +304,21 @@ pub fn feature_level_advice(seen: &ClusterAnswer) -> Option<String> {
 pub fn feature_level_advice_for(seen: &ClusterAnswer, cli: &str) -> Option<String> {
     const SHARES_LEVEL: u32 = 7;
     let supported = seen.members.iter().map(|member| member.feature_level).min().flatten()?;
-    (seen.caught_up && (1..supported).contains(&seen.feature_level)).then(|| {
-        let adds_shares = (seen.feature_level + 1..=supported).contains(&SHARES_LEVEL);
-        let risk = if adds_shares { " Until then, principals have no shares of the cluster's tables." } else { "" };
-        format!(
-            "All members support feature level {supported}. Once you no longer need to roll back to an older version, \
-             enable its features with `{cli} feature-level {supported}`.{risk}"
-        )
-    })
+    let can_raise = seen.caught_up && (1..supported).contains(&seen.feature_level);
+    if !can_raise {
+        return None;
+    }
+
+    let adds_shares = (seen.feature_level + 1..=supported).contains(&SHARES_LEVEL);
+    let risk =
+        if adds_shares { " Until then, principals have no shares of the cluster's tables." } else { "" };
+    Some(format!(
+        "All members support feature level {supported}. Once you no longer need to roll back to an older version, \
+         enable its features with `{cli} feature-level {supported}`.{risk}"
+    ))
 }
 
+/// Assesses the cluster from a node that knows no leader, by the number of voters that it can reach.
 fn without_leader(
     seen: &ClusterAnswer,
     standing: &[Standing],
@@ -324,6 +330,9 @@ fn without_leader(
     let is_reached = |member: &&Member| is_reached(seen, standing, member);
     let reached = seen.voters().filter(is_reached).count();
     let mut findings = fault_findings(seen, diagnostics, platform.place, Tone::Bad, "BalsaNoLeader");
+
+    // A quorum is within reach, or the voters are unknown, so no outage of nodes explains the lack of a
+    // leader.
     if all == 0 || reached >= needed {
         let low: Vec<&Member> = seen.voters().filter(|member| member.disk_low).collect();
         if !low.is_empty() {
@@ -335,24 +344,13 @@ fn without_leader(
         };
         return (Verdict::new(Tone::Bad, "This node knows no leader.", text), findings);
     }
+
+    // Too few voters respond. That is the main finding, so it goes before the faults.
     let silent: Vec<&Member> = seen.voters().filter(|member| !is_reached(member)).collect();
+    findings.insert(0, quorum_lost_finding(&silent, needed - reached, standing, platform));
+
+    // This node may be the one that is cut off, so the verdict points to the others.
     let others: Vec<&str> = silent.iter().map(|member| member.client_address.as_str()).collect();
-    let mut steps = steps_for_unreachable(&silent, platform, None);
-    steps.push(step_for_recovery(platform));
-    let finding = Finding {
-        code: "BalsaNoLeader".to_owned(),
-        tone: Tone::Bad,
-        slots: silent.iter().map(|member| member.slot).collect(),
-        for_ms: silent.iter().filter_map(|member| heard_ago(standing, member)).min(),
-        sentence: match needed - reached {
-            missing if missing < silent.len() => {
-                format!("Bring {} of the unreachable nodes back online.", words(missing))
-            }
-            _ => format!("Bring {} back online.", slots(&silent).to_lowercase()),
-        },
-        steps,
-    };
-    findings.insert(0, finding);
     let reach = match reached {
         0 => "no voter".to_owned(),
         _ if seen.voters().any(|member| Some(&member.id) == seen.node.as_ref()) => {
@@ -369,6 +367,26 @@ fn without_leader(
     (Verdict::new(Tone::Bad, "Writes have stopped: this node cannot reach a quorum.", text), findings)
 }
 
+/// Builds the finding for the unreachable voters in `silent`, of which a quorum needs `missing`.
+fn quorum_lost_finding(
+    silent: &[&Member],
+    missing: usize,
+    standing: &[Standing],
+    platform: Platform<'_>,
+) -> Finding {
+    let sentence = if missing < silent.len() {
+        format!("Bring {} of the unreachable nodes back online.", words(missing))
+    } else {
+        format!("Bring {} back online.", slots(silent).to_lowercase())
+    };
+
+    let mut steps = steps_for_unreachable(silent, platform, None);
+    steps.push(step_for_recovery(platform));
+
+    let for_ms = silent.iter().filter_map(|member| heard_ago(standing, member)).min();
+    Finding { for_ms, ..Finding::new("BalsaNoLeader", Tone::Bad, silent, sentence, steps) }
+}
+
 /// Builds the health verdict for a cluster that has no leader while the voters in `low` are short of disk
 /// space. A node that cannot write its log can neither lead nor vote.
 fn no_leader_for_lack_of_space(low: &[&Member], place: &Place) -> (Verdict, Vec<Finding>) {
@@ -377,6 +395,7 @@ fn no_leader_for_lack_of_space(low: &[&Member], place: &Place) -> (Verdict, Vec<
         "The {disks} of {} {are} nearly full. A node without free space cannot be the leader.",
         slots(low).to_lowercase()
     );
+
     let steps = steps_to_enlarge(low, place);
     let sentence = format!(
         "Free space on the {disks}. Writes resume automatically once an eighth more than `disk_headroom_bytes` is free."
@@ -421,8 +440,24 @@ impl VoterCounts {
     fn spare(&self) -> usize {
         self.healthy.saturating_sub(self.needed)
     }
+
+    /// Returns whether enough voters acknowledge writes to commit them.
+    fn has_quorum(&self) -> bool {
+        self.acknowledging >= self.needed
+    }
+
+    /// Returns the severity of a finding about a voter that is out of the quorum.
+    fn tone(&self) -> Tone {
+        if self.has_quorum() { Tone::Warning } else { Tone::Bad }
+    }
+
+    /// Returns the alert name of a finding about a voter that is out of the quorum.
+    fn code(&self) -> &'static str {
+        if self.spare() == 0 { AT_RISK } else { "BalsaMemberDown" }
+    }
 }
 
+/// Assesses the cluster from a node that knows a leader, by the leader's report on each member.
 fn with_leader(
     seen: &ClusterAnswer,
     standing: &[Standing],
@@ -434,63 +469,33 @@ fn with_leader(
         let text = "It cannot tell how many failures the cluster can tolerate. Try again in a second.";
         return (Verdict::new(Tone::Warning, title, text), Vec::new());
     }
-    let counts = VoterCounts::of(seen, diagnostics);
-    let has_quorum = counts.acknowledging >= counts.needed;
-    let tone = if has_quorum { Tone::Warning } else { Tone::Bad };
-    let code = if counts.spare() == 0 { AT_RISK } else { "BalsaMemberDown" };
+
+    // A member with a fault also has the health `Unreachable`, although it responds.
     let is_silent =
         |member: &&Member| member.health == Health::Unreachable && diagnostics.fault_of(member).is_none();
     let silent: Vec<&Member> = seen.voters().filter(is_silent).collect();
-    let mut findings = Vec::new();
     let low: Vec<&Member> = seen.members.iter().filter(|member| member.disk_low).collect();
+    let counts = VoterCounts::of(seen, diagnostics);
+
+    // The order matters, because `conclude` keeps it among equally severe findings.
+    let mut findings = Vec::new();
     if let Some(why) = &seen.storage_full {
         let sentence = format!("New data is rejected: {why}.");
         let steps = steps_to_free_space(&low, diagnostics, platform.place);
         findings.push(Finding::new("BalsaDiskFilling", Tone::Bad, &low, sentence, steps));
     }
+
     if !silent.is_empty() {
-        let for_ms = silent.iter().filter_map(|member| heard_ago(standing, member)).max();
-        let state = match (for_ms, silent.len()) {
-            (Some(ms), 1) => format!("has been unreachable for {}", spoken(ms)),
-            (Some(ms), _) => format!("have been unreachable for {}", spoken(ms)),
-            (None, 1) => "is unreachable".to_owned(),
-            (None, _) => "are unreachable".to_owned(),
-        };
-        let outlook = if has_quorum {
-            "The other nodes keep serving. A node that comes back catches up automatically."
-        } else if silent.len() == 1 {
-            "Do not replace its disk: it may hold one of the last copies of recent writes."
-        } else {
-            "Do not replace their disks: they may hold the last copies of recent writes."
-        };
-        let healthy = seen.voters().find(|member| member.health == Health::Healthy);
-        findings.push(Finding {
-            code: code.to_owned(),
-            tone,
-            slots: silent.iter().map(|member| member.slot).collect(),
-            for_ms,
-            sentence: format!("{} {state}. {outlook}", slots(&silent)),
-            steps: steps_for_unreachable(
-                &silent,
-                platform,
-                healthy.filter(|_| counts.healthy >= counts.needed),
-            ),
-        });
+        findings.push(silent_voters_finding(&silent, &counts, seen, standing, platform));
     }
-    findings.extend(fault_findings(seen, diagnostics, platform.place, tone, code));
-    for member in seen.members.iter().filter(is_silent).filter(|it| it.membership != MembershipKind::Voter) {
-        findings.push(Finding {
-            code: "BalsaMemberDown".to_owned(),
-            tone: Tone::Warning,
-            slots: vec![member.slot],
-            for_ms: heard_ago(standing, member),
-            sentence: format!(
-                "The learner in slot {} is unreachable. Check that it is running, and that the other nodes can connect to {}.",
-                member.slot, member.peer_address
-            ),
-            steps: Vec::new(),
-        });
+    findings.extend(fault_findings(seen, diagnostics, platform.place, counts.tone(), counts.code()));
+    for member in seen.members.iter().filter(is_silent) {
+        if member.membership != MembershipKind::Voter {
+            findings.push(silent_learner_finding(member, standing));
+        }
     }
+
+    // Warn of a nearly full disk, unless one of the findings above already covers it.
     if seen.storage_full.is_none() {
         for member in low.iter().filter(|member| diagnostics.fault_of(member) != Some(Fault::DiskFull)) {
             let sentence = format!("The disk of slot {} is nearly full.", member.slot);
@@ -498,17 +503,64 @@ fn with_leader(
             findings.push(Finding::new("BalsaDiskFilling", Tone::Warning, &[member], sentence, steps));
         }
     }
-    let lags =
-        |member: &&Member| member.health == Health::Healthy && member.lag.is_some_and(|lag| lag >= LAG_MAX);
-    for member in seen.members.iter().filter(lags) {
-        let sentence = format!(
-            "Slot {} is {} log entries behind. If it does not catch up, its disk or network is too slow.",
-            member.slot,
-            member.lag.unwrap_or_default()
-        );
-        findings.push(Finding::new("BalsaMemberLags", Tone::Warning, &[member], sentence, Vec::new()));
-    }
+
+    findings.extend(seen.members.iter().filter_map(lag_finding));
     (quorum_verdict(seen, &counts, silent.len()), findings)
+}
+
+/// Builds the finding for the voters in `silent`, which do not respond to the leader.
+fn silent_voters_finding(
+    silent: &[&Member],
+    counts: &VoterCounts,
+    seen: &ClusterAnswer,
+    standing: &[Standing],
+    platform: Platform<'_>,
+) -> Finding {
+    let for_ms = silent.iter().filter_map(|member| heard_ago(standing, member)).max();
+    let state = match (for_ms, silent.len()) {
+        (Some(ms), 1) => format!("has been unreachable for {}", spoken(ms)),
+        (Some(ms), _) => format!("have been unreachable for {}", spoken(ms)),
+        (None, 1) => "is unreachable".to_owned(),
+        (None, _) => "are unreachable".to_owned(),
+    };
+    let outlook = if counts.has_quorum() {
+        "The other nodes keep serving. A node that comes back catches up automatically."
+    } else if silent.len() == 1 {
+        "Do not replace its disk: it may hold one of the last copies of recent writes."
+    } else {
+        "Do not replace their disks: they may hold the last copies of recent writes."
+    };
+    let sentence = format!("{} {state}. {outlook}", slots(silent));
+
+    // Replacing a member is suggested only with a healthy majority, because it could otherwise lose data.
+    let healthy = seen.voters().find(|member| member.health == Health::Healthy);
+    let join_through = healthy.filter(|_| counts.healthy >= counts.needed);
+    let steps = steps_for_unreachable(silent, platform, join_through);
+
+    Finding { for_ms, ..Finding::new(counts.code(), counts.tone(), silent, sentence, steps) }
+}
+
+fn silent_learner_finding(learner: &Member, standing: &[Standing]) -> Finding {
+    let sentence = format!(
+        "The learner in slot {} is unreachable. Check that it is running, and that the other nodes can connect to {}.",
+        learner.slot, learner.peer_address
+    );
+    let for_ms = heard_ago(standing, learner);
+    Finding { for_ms, ..Finding::new("BalsaMemberDown", Tone::Warning, &[learner], sentence, Vec::new()) }
+}
+
+/// Returns a finding if a healthy member trails the leader by [`LAG_MAX`] entries or more.
+fn lag_finding(member: &Member) -> Option<Finding> {
+    let lag = member.lag?;
+    if member.health != Health::Healthy || lag < LAG_MAX {
+        return None;
+    }
+
+    let sentence = format!(
+        "Slot {} is {lag} log entries behind. If it does not catch up, its disk or network is too slow.",
+        member.slot
+    );
+    Some(Finding::new("BalsaMemberLags", Tone::Warning, &[member], sentence, Vec::new()))
 }
 
 /// Returns a health finding for each member that responds but has a fault. The severity `tone` and the alert
@@ -520,15 +572,19 @@ fn fault_findings(
     tone: Tone,
     code: &str,
 ) -> Vec<Finding> {
-    let finding = |found: &MemberFault| {
+    let mut findings = Vec::new();
+    for found in &diagnostics.faults {
         let fault = found.fault;
-        let member = seen.members.iter().find(|member| member.id == found.id)?;
+        let Some(member) = seen.members.iter().find(|member| member.id == found.id) else { continue };
+
+        // A slow disk and the fault of a learner take no voter out of the quorum.
         let (code, tone) = match fault {
             Fault::DiskSlow => ("BalsaFsyncSlow", Tone::Warning),
             Fault::StoreDamaged => (damage::CODE, tone),
             _ if member.membership != MembershipKind::Voter => ("BalsaMemberLags", Tone::Warning),
             _ => (code, tone),
         };
+
         let advice = match fault {
             Fault::DiskFull => "It catches up automatically once there is space.",
             Fault::DiskStalled | Fault::DiskSlow => "Check the device, and what else uses it.",
@@ -542,14 +598,18 @@ fn fault_findings(
             Fault::DiskFull => steps_to_free_space(&[member], diagnostics, place),
             _ => Vec::new(),
         };
-        Some(Finding::new(code, tone, &[member], sentence, steps))
-    };
-    diagnostics.faults.iter().filter_map(finding).collect()
+        findings.push(Finding::new(code, tone, &[member], sentence, steps));
+    }
+    findings
 }
 
+/// Returns the verdict on a cluster with a leader, from its most severe condition. `silent` is the number of
+/// voters that do not respond at all.
 fn quorum_verdict(seen: &ClusterAnswer, counts: &VoterCounts, silent: usize) -> Verdict {
-    let (all, spare) = (counts.all, counts.spare());
-    if counts.acknowledging < counts.needed {
+    let all = counts.all;
+    let spare = counts.spare();
+
+    if !counts.has_quorum() {
         let needed = words(counts.needed);
         let text = match counts.acknowledging {
             0 => "No node can acknowledge writes.".to_owned(),
@@ -561,10 +621,12 @@ fn quorum_verdict(seen: &ClusterAnswer, counts: &VoterCounts, silent: usize) -> 
         };
         return Verdict::new(Tone::Bad, "Writes have stopped.", text);
     }
+
     if seen.storage_full.is_some() {
         let text = "Reads and deletes work. Writes that need space fail with status 507.";
         return Verdict::new(Tone::Bad, "New data is rejected for lack of space.", text);
     }
+
     let unhealthy: Vec<&Member> = seen.voters().filter(|member| member.health != Health::Healthy).collect();
     if !unhealthy.is_empty() {
         let number = capital(&words(unhealthy.len()));

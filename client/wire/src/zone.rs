@@ -32,6 +32,7 @@ impl TypedMoment {
             ));
             return Ok(utc);
         }
+
         let mut answer = String::new();
         let question =
             format!("The time has no zone. Is it local time ({local}) or UTC ({utc})? [local/utc] ");

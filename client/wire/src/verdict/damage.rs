@@ -29,20 +29,26 @@ pub(super) fn without_intact_copy(
     let is_damaged = |member: &&Member| {
         diagnostics.faults.iter().any(|found| found.id == member.id && found.fault == Fault::StoreDamaged)
     };
-    let (damaged, others): (Vec<&Member>, Vec<&Member>) = seen.voters().partition(is_damaged);
+    let (damaged, intact_voters): (Vec<&Member>, Vec<&Member>) = seen.voters().partition(is_damaged);
+
+    // An intact voter repairs the others once it leads, so the ordinary assessment applies.
     let may_repair =
         |member: &&Member| member.leader || (seen.leader.is_none() && is_reached(seen, standing, member));
-    if damaged.is_empty() || others.iter().any(may_repair) {
+    if damaged.is_empty() || intact_voters.iter().any(may_repair) {
         return None;
     }
+
+    // The advice is about the responding node if that is damaged, because only its log is known here.
     let own = damaged.iter().find(|member| Some(&member.id) == seen.node.as_ref());
     let first = own.unwrap_or(&damaged[0]);
     let learners: Vec<&Member> =
-        seen.members.iter().filter(|member| !is_damaged(member) && !others.contains(member)).collect();
-    let has_all = |learner: &&&Member| learner.health == Health::Healthy && learner.lag == Some(0);
-    let absent: Vec<&Member> = others.iter().chain(&learners).copied().collect();
+        seen.members.iter().filter(|member| !is_damaged(member) && !intact_voters.contains(member)).collect();
+    let is_caught_up = |learner: &&&Member| learner.health == Health::Healthy && learner.lag == Some(0);
+    let absent: Vec<&Member> = intact_voters.iter().chain(&learners).copied().collect();
+
+    // Restoring a backup loses writes, so it is suggested only if no automatic repair is in sight.
     let mut steps = vec![step_for_damaged_file(first, platform)];
-    let sentence = if let Some(learner) = learners.iter().find(has_all) {
+    let sentence = if let Some(learner) = learners.iter().find(is_caught_up) {
         format!(
             "The learner in slot {} has the data. It becomes a voter, takes over and repairs the others automatically.",
             learner.slot
@@ -64,6 +70,7 @@ pub(super) fn without_intact_copy(
             )
         }
     };
+
     let finding = Finding::new(CODE, Tone::Bad, &damaged, sentence, steps);
     let text = format!(
         "{}: the store is damaged or unreadable, and the node's log names the file. Nothing has been deleted.",

@@ -93,6 +93,7 @@ pub fn merge<'a>(
 ) {
     for (slot, reported) in reports {
         let is_news = |finding: &&Finding| {
+            // A member's report counts only for itself and for the cluster as a whole.
             let is_first_hand = finding.slots.is_empty() || finding.slots == [slot];
             let is_known = findings.iter().any(|it| it.code == finding.code && it.slots == finding.slots);
             (finding.is_note() || finding.code == INTEGRITY) && is_first_hand && !is_known

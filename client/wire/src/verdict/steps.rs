@@ -56,55 +56,61 @@ pub(super) fn steps_for_unreachable(
     responding: Option<&Member>,
 ) -> Vec<Step> {
     let Some(first) = silent.first() else { return Vec::new() };
-    let slot = first.slot;
-    let step = |text: &str, run: String| Step { text: text.to_owned(), run };
-    let look = "If it is running, it cannot reach the other nodes. If not, the end of its log says why:";
-    let mut steps = match platform.place {
-        Place::Kubernetes { namespace, stateful_set } => {
-            let pod = format!("{stateful_set}-{slot}");
-            vec![
-                step(
-                    "Check whether the Pod is running:",
-                    format!("kubectl -n {namespace} get pod {pod} -o wide"),
-                ),
-                // Unlike `kubectl logs`, this also works for a Pod that has never started, or whose host is
-                // lost.
-                step(
-                    "If it is running, it cannot reach the other nodes. If not, its state and events say why:",
-                    format!("kubectl -n {namespace} describe pod {pod}"),
-                ),
-            ]
-        }
-        Place::Machines => match first.client_address.rsplit_once(':') {
-            Some(("127.0.0.1" | "localhost" | "[::1]", _)) => vec![step(
-                &format!(
-                    "Check whether the node at {} is among those that run on this machine. If not, start it again with its data \
-                     directory:",
-                    first.client_address
-                ),
-                "pgrep -fa 'balsa-node serve'".to_owned(),
-            )],
-            machine => {
-                let machine = machine.map_or("", |(machine, _)| machine);
-                let commands = ProcessCommands::new(first, platform);
-                vec![
-                    step(&format!("Check whether the node is running on {machine}:"), commands.state),
-                    step(look, commands.log_tail),
-                    step("Start it again with its data, and it catches up by itself:", commands.restart),
-                ]
-            }
-        },
-    };
-    let Some(responding) = responding else {
-        let text = "Stale reads still work on a node that has its data:";
-        steps.push(step(text, "balsa get KEY --stale".to_owned()));
-        return steps;
-    };
-    steps.push(match platform.place {
+
+    let mut steps = steps_to_diagnose(first, platform);
+    steps.push(match responding {
+        Some(responding) => step_to_replace(first, responding, platform),
+        None => step("Stale reads still work on a node that has its data:", "balsa get KEY --stale"),
+    });
+    steps
+}
+
+/// Returns the steps that show why a member is unreachable.
+fn steps_to_diagnose(member: &Member, platform: Platform<'_>) -> Vec<Step> {
+    if let Place::Kubernetes { namespace, stateful_set } = platform.place {
+        let pod = format!("{stateful_set}-{}", member.slot);
+        return vec![
+            step(
+                "Check whether the Pod is running:",
+                format!("kubectl -n {namespace} get pod {pod} -o wide"),
+            ),
+            // Unlike `kubectl logs`, this also works for a Pod that has never started, or whose host is lost.
+            step(
+                "If it is running, it cannot reach the other nodes. If not, its state and events say why:",
+                format!("kubectl -n {namespace} describe pod {pod}"),
+            ),
+        ];
+    }
+
+    // Nodes with loopback addresses share one machine, where a single service name would not identify them.
+    let machine = member.client_address.rsplit_once(':').map_or("", |(machine, _)| machine);
+    if matches!(machine, "127.0.0.1" | "localhost" | "[::1]") {
+        let text = format!(
+            "Check whether the node at {} is among those that run on this machine. If not, start it again with its data \
+             directory:",
+            member.client_address
+        );
+        return vec![step(text, "pgrep -fa 'balsa-node serve'")];
+    }
+
+    let commands = ProcessCommands::new(member, platform);
+    vec![
+        step(format!("Check whether the node is running on {machine}:"), commands.state),
+        step(
+            "If it is running, it cannot reach the other nodes. If not, the end of its log says why:",
+            commands.log_tail,
+        ),
+        step("Start it again with its data, and it catches up by itself:", commands.restart),
+    ]
+}
+
+/// Returns the step that replaces a member whose data is lost. The new node joins through `responding`.
+fn step_to_replace(member: &Member, responding: &Member, platform: Platform<'_>) -> Step {
+    match platform.place {
         Place::Kubernetes { namespace, stateful_set } => {
             let text = "If its disk or host is lost, replace the member, which deletes its volume. This is safe, because a \
                         majority is healthy:";
-            step(text, plugin_command(namespace, stateful_set, &format!("replace {slot}")))
+            step(text, plugin_command(namespace, stateful_set, &format!("replace {}", member.slot)))
         }
         Place::Machines => {
             let text = if platform.container_engine.is_some() {
@@ -114,11 +120,14 @@ pub(super) fn steps_for_unreachable(
                 "If its disk or machine is lost, start the node with an empty data directory. Add its other settings, such as \
                  --cluster-key, and on a new machine, change its addresses. This is safe, because a majority is healthy:"
             };
-            let run = format!("{} --join http://{}", serve_command(first), responding.client_address);
+            let run = format!("{} --join http://{}", serve_command(member), responding.client_address);
             step(text, run)
         }
-    });
-    steps
+    }
+}
+
+fn step(text: impl Into<String>, run: impl Into<String>) -> Step {
+    Step { text: text.into(), run: run.into() }
 }
 
 /// Returns the command that starts a node with a member's slot and addresses in a new data directory.
@@ -135,10 +144,12 @@ fn serve_command(member: &Member) -> String {
 /// or the peer port.
 fn address_flags(prefix: &str, address: &str) -> String {
     match host_and_port(address) {
+        // For a host name, the node listens on an IP address and advertises the name.
         Some((host, port)) if address.parse::<SocketAddr>().is_err() => {
             let interface = if host == "localhost" { "127.0.0.1" } else { "0.0.0.0" };
             format!("{prefix}listen {interface}:{port} {prefix}advertise {address}")
         }
+        // A shell would take the brackets of an IPv6 address for a pattern.
         _ if address.starts_with('[') => format!("{prefix}listen '{address}'"),
         _ => format!("{prefix}listen {address}"),
     }
@@ -223,9 +234,10 @@ pub(super) fn steps_to_restore(member: &Member, place: &Place) -> Vec<Step> {
 /// Returns the troubleshooting steps that free disk space. `low` lists the members whose disks are nearly
 /// full, and is empty if only the storage quota is reached.
 pub(super) fn steps_to_free_space(low: &[&Member], diagnostics: &Diagnostics, place: &Place) -> Vec<Step> {
-    let step = |text: &str, run: &str| Step { text: text.to_owned(), run: run.to_owned() };
     let mut steps = steps_to_enlarge(low, place);
-    if low.is_empty() || diagnostics.store_bytes.is_none_or(|bytes| bytes >= SMALL_STORE_BYTES) {
+    let deleting_may_help =
+        low.is_empty() || diagnostics.store_bytes.is_none_or(|bytes| bytes >= SMALL_STORE_BYTES);
+    if deleting_may_help {
         steps.extend([
             step("See which keys take the space:", "balsa du"),
             step("Delete keys that you no longer need:", "balsa delete-prefix OLD-PREFIX/"),
@@ -239,7 +251,7 @@ pub(super) fn steps_to_free_space(low: &[&Member], diagnostics: &Diagnostics, pl
 }
 
 pub(super) fn steps_to_enlarge(low: &[&Member], place: &Place) -> Vec<Step> {
-    let step = |member: &&Member| match place {
+    let enlarge = |member: &&Member| match place {
         Place::Kubernetes { namespace, stateful_set } => Step {
             text: "Enlarge the volume. No restart is needed:".to_owned(),
             run: format!("kubectl -n {namespace} edit pvc data-{stateful_set}-{}", member.slot),
@@ -252,5 +264,5 @@ pub(super) fn steps_to_enlarge(low: &[&Member], place: &Place) -> Vec<Step> {
             run: "df -h".to_owned(),
         },
     };
-    low.iter().map(step).collect()
+    low.iter().map(enlarge).collect()
 }

@@ -62,10 +62,14 @@ impl Topology {
     pub fn critical<'a>(&'a self, seen: &'a ClusterAnswer, domain: Domain) -> Option<CriticalDomain<'a>> {
         let healthy = seen.voters().filter(|member| member.health == Health::Healthy);
         let spare = healthy.clone().count().saturating_sub(quorum_size(seen.voters().count()));
+
         let mut groups: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
-        for (name, member) in healthy.filter_map(|member| Some((self.name(member, domain)?, member))) {
-            groups.entry(name).or_default().push(member);
+        for member in healthy {
+            if let Some(name) = self.name(member, domain) {
+                groups.entry(name).or_default().push(member);
+            }
         }
+
         let (name, members) = groups.into_iter().max_by_key(|(_, members)| members.len())?;
         (spare > 0 && members.len() > spare).then_some(CriticalDomain { name, members })
     }
@@ -100,16 +104,19 @@ impl Topology {
         let mut reported = Vec::new();
         for (domain, kind) in [(Domain::Host, "host"), (Domain::Zone, "zone")] {
             let Some(CriticalDomain { name, members }) = self.critical(seen, domain) else { continue };
+            // A zone with the same members as the critical host adds nothing.
             if reported == members {
                 continue;
             }
-            let can_spread = self.can_spread(seen, domain, unused, place);
-            let tone = if can_spread { Tone::Warning } else { Tone::Good };
-            let title = format!("{} share the {kind} {name}.", slots(&members));
+
             if reported.is_empty() {
                 let claim = quorum.text.trim_end_matches('.');
                 quorum.text = format!("{claim}, but not the loss of the {kind} {name}.");
             }
+
+            let can_spread = self.can_spread(seen, domain, unused, place);
+            let tone = if can_spread { Tone::Warning } else { Tone::Good };
+            let title = format!("{} share the {kind} {name}.", slots(&members));
             let sentence = format!(
                 "{title} If it fails, writes stop. To survive that, spread the members evenly over at least three {kind}s."
             );
