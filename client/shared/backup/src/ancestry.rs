@@ -22,7 +22,9 @@ pub struct Ancestry {
 /// Returns the origin of a cluster that starts from `revision` of `cluster`.
 pub fn origin(cluster: &str, revision: u64, time_ms: u64) -> Origin {
     let mut origin = Origin::default();
-    (origin.cluster, origin.revision, origin.time_ms) = (cluster.to_owned(), revision, time_ms);
+    origin.cluster = cluster.to_owned();
+    origin.revision = revision;
+    origin.time_ms = time_ms;
     origin
 }
 
@@ -77,8 +79,10 @@ impl Ancestry {
         let origin = self.origin_in(other);
         let first_ms = catalog.of(cluster).map(|backup| backup.name.time_ms).min().unwrap_or(u64::MAX);
         let is_before = |name: BackupName| match origin {
+            // The restore skipped this backup as damaged, so it is no sign of a fork.
             Some(origin) if origin.skipped_ms.contains(&name.time_ms) => true,
             Some(origin) => (name.revision, name.time_ms) <= (origin.revision, origin.time_ms),
+            // Without a recorded origin, compare with the time of this cluster's first backup.
             None => name.time_ms <= first_ms,
         };
         self.ancestors.contains(&other) && catalog.of(other).all(|backup| is_before(backup.name))

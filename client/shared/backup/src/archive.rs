@@ -51,22 +51,25 @@ pub fn is_packed(start: &[u8]) -> bool {
 pub fn unpack(input: &mut dyn Read, scratch: &Path, output: &mut dyn Write) -> io::Result<()> {
     let mut search = Search { scratch, output, found: None };
     search.visit(input, "", 0)?;
-    search
-        .found
-        .map(drop)
-        .ok_or_else(|| io::Error::other("it contains no unencrypted Balsa backup and no etcd snapshot"))
+    if search.found.is_none() {
+        return Err(io::Error::other("it contains no unencrypted Balsa backup and no etcd snapshot"));
+    }
+    Ok(())
 }
 
 struct Search<'a> {
     scratch: &'a Path,
     output: &'a mut dyn Write,
+    /// The name of the archive entry that has been copied to `output`.
     found: Option<String>,
 }
 
 impl Search<'_> {
+    /// Copies `input` to the output if it can be restored, or searches it if it is a container.
     fn visit(&mut self, input: &mut dyn Read, name: &str, depth: usize) -> io::Result<()> {
         let start = read_start(&mut *input)?;
         let input = &mut start.as_slice().chain(input);
+
         match Format::of(&start).filter(|_| depth < DEPTH_MAX) {
             Some(Format::Gzip) => self.visit(&mut MultiGzDecoder::new(&mut *input), name, depth + 1)?,
             Some(Format::Tar) => {
@@ -96,6 +99,7 @@ impl Search<'_> {
             }
             None => return Ok(()),
         }
+
         // A decompressor verifies its checksum only at the end.
         io::copy(input, &mut io::sink()).map(drop)
     }

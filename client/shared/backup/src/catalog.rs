@@ -44,6 +44,8 @@ pub struct Catalog {
 impl Catalog {
     pub(crate) fn from_listing(listing: &[Entry]) -> Catalog {
         let mut catalog = Catalog::default();
+
+        // Read the markers first, because they determine the state of each backup.
         let marked: BTreeSet<&str> =
             listing.iter().filter_map(|entry| entry.name.strip_suffix(CONFIRMED)).collect();
         catalog.confirmed.extend(marked.iter().filter_map(|name| ClaimName::parse(name)));
@@ -53,19 +55,24 @@ impl Catalog {
             claims.extend(ClaimName::parse(&entry.name));
             catalog.holds.extend(Hold::parse(&entry.name));
         }
+
+        // Claims and holds name their backup by cluster and time. Of several holds, the latest one prevails.
         catalog.holds.sort_by_key(|hold| hold.until_ms);
         let claimed: HashSet<_> = catalog.claims.iter().map(|claim| (claim.cluster, claim.time_ms)).collect();
         let held: HashMap<_, _> =
             catalog.holds.iter().map(|hold| ((hold.cluster, hold.time_ms), hold.until_ms)).collect();
+
         for entry in listing {
             if let Some(name) = BackupName::parse(&entry.name) {
                 let id = (name.cluster, name.time_ms);
-                let (is_verified, held_until_ms) = (!claimed.contains(&id), held.get(&id).copied());
+                let is_verified = !claimed.contains(&id);
+                let held_until_ms = held.get(&id).copied();
                 catalog.backups.push(Backup { name, bytes: entry.bytes, is_verified, held_until_ms });
             } else if looks_like_backup(&entry.name) {
                 catalog.others.push(entry.name.clone());
             }
         }
+
         catalog.backups.sort_by_key(|backup| Reverse((backup.name.revision, backup.name.time_ms)));
         catalog.others.sort();
         catalog

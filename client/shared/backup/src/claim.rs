@@ -44,17 +44,21 @@ pub(crate) fn write<B: AsRef<[u8]>>(
 ) -> Result<BackupName, Error> {
     let ClaimName { time_ms, cluster, .. } = new.claim;
     let name = BackupName { time_ms, cluster, revision: new.revision, is_encrypted: new.keys.is_some() };
+
+    // The upload begins before the claim is written, because the claim records the upload's ID.
     let upload = storage.begin(&name.to_string(), new.capacity)?;
-    let (claim, record) =
-        (new.claim.to_string(), Record { backup: name.to_string(), upload_id: upload.id().to_owned() });
+    let claim = new.claim.to_string();
+    let record = Record { backup: name.to_string(), upload_id: upload.id().to_owned() };
     let filled = storage
         .put(&claim, &serde_json::to_vec(&record).unwrap_or_default())
         .and_then(|()| fill(upload, parts, new.keys));
     let written = match filled.map(|mut upload| upload.finish()) {
         Ok(Ok(())) => verify(&record.backup),
+        // The store may still complete the upload, so the claim must stay.
         Ok(Err(error)) if error.kind() == ErrorKind::Unreachable => return Err(error),
         Ok(Err(error)) | Err(error) => Err(error),
     };
+
     if let Err(error) = written {
         // The claim goes last, so that its backup never appears verified. If it remains, a later attempt
         // removes it.
@@ -63,11 +67,13 @@ pub(crate) fn write<B: AsRef<[u8]>>(
             .and_then(|()| storage.delete(&claim));
         return Err(error);
     }
+
     // Even if these requests fail, the claim may be gone, and other nodes may already rely on the backup.
     storage.delete(&claim).or_else(|_| storage.put(&format!("{claim}{CONFIRMED}"), b""))?;
     Ok(name)
 }
 
+/// Writes all parts to the upload, encrypted if there are `keys`, but does not finish it.
 fn fill<'a, B: AsRef<[u8]>>(
     mut upload: Box<dyn Upload + 'a>,
     mut parts: impl Iterator<Item = Result<B, Error>>,
@@ -81,6 +87,8 @@ fn fill<'a, B: AsRef<[u8]>>(
             encrypted.finish().map(drop)
         }),
     };
+
+    // Errors of the parts and of the storage are wrapped, so any other error comes from encryption.
     copied.map_err(|error| {
         Error::inside(&error)
             .unwrap_or_else(|| Error::new(ErrorKind::Key, format!("cannot encrypt the backup: {error}")))
@@ -98,6 +106,7 @@ pub(crate) fn discard(storage: &dyn Storage, name: ClaimName) -> Result<(), Erro
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     };
+
     // A claim has no record only if its node crashed before the upload had any data.
     if let Ok(record) = serde_json::from_slice::<Record>(&contents)
         && BackupName::parse(&record.backup).is_some_and(|backup| name.is_for(&backup))

@@ -71,11 +71,8 @@ impl Destination {
     pub fn discard(&self, catalog: &Catalog, claims: &[ClaimName]) -> Result<(), Error> {
         try_all(claims, |claim| {
             if let Some(complete) = catalog.of(claim.cluster).find(|backup| claim.is_for(&backup.name)) {
-                if !catalog
-                    .of(claim.cluster)
-                    .take_while(|newer| *newer != complete)
-                    .any(|newer| newer.is_verified)
-                {
+                let mut newer = catalog.of(claim.cluster).take_while(|backup| *backup != complete);
+                if !newer.any(|backup| backup.is_verified) {
                     return Ok(());
                 }
                 self.storage.delete(&complete.name.to_string())?;
@@ -96,16 +93,21 @@ impl Destination {
         let catalog = self.catalog()?;
         let own: Vec<Backup> =
             catalog.of(taken.cluster).filter(|backup| backup.is_verified).copied().collect();
-        let counted = retention
-            .recent(&own, taken)
-            .iter()
-            .map(|backup| Ok((backup.name, self.count_keys(backup.name, keys)?)));
-        self.key_counts = counted.collect::<Result<_, Error>>()?;
+
+        // Retention compares the numbers of keys in recent backups. Rebuilding the cache drops older entries.
+        let mut key_counts = HashMap::new();
+        for backup in retention.recent(&own, taken) {
+            key_counts.insert(backup.name, self.count_keys(backup.name, keys)?);
+        }
+        self.key_counts = key_counts;
+
+        // Nothing is deleted unless all holds have been written. The oldest backups go first.
         let plan = retention.plan(&own, taken, |name| self.key_counts.get(name).copied().flatten());
         plan.holds.iter().try_for_each(|hold| self.storage.put(&hold.to_string(), b""))?;
         let deleted = try_all(plan.expired.iter().rev(), |name| {
             self.storage.delete(&name.to_string()).map(|()| on_delete(*name))
         });
+
         // These files are tiny, so a failure is not worth a warning.
         let _ = self.delete_markers(&catalog, taken.cluster);
         deleted
@@ -114,11 +116,13 @@ impl Destination {
     /// Deletes all backups, uploads and markers of a cluster, its newest backup last.
     pub fn delete_cluster(&self, cluster: u64) -> Result<(), Error> {
         let mut catalog = self.catalog()?;
-        for backup in
-            std::mem::take(&mut catalog.backups).iter().rev().filter(|backup| backup.name.cluster == cluster)
-        {
+        // The backups are taken out of the catalog, because `discard` and `delete_markers` spare whatever
+        // belongs to a listed backup.
+        let backups = std::mem::take(&mut catalog.backups);
+        for backup in backups.iter().rev().filter(|backup| backup.name.cluster == cluster) {
             self.storage.delete(&backup.name.to_string())?;
         }
+
         catalog.claims.retain(|claim| claim.cluster == cluster);
         self.discard(&catalog, &catalog.claims)?;
         self.delete_markers(&catalog, cluster)
@@ -134,6 +138,7 @@ impl Destination {
         holds.map(ToString::to_string).chain(claims).try_for_each(|name| self.storage.delete(&name))
     }
 
+    /// Returns the number of keys in a backup, or `None` if this node cannot read its header.
     fn count_keys(&self, name: BackupName, keys: Option<&Keys>) -> Result<Option<u64>, Error> {
         if let Some(count @ Some(_)) = self.key_counts.get(&name) {
             return Ok(*count);

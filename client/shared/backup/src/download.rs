@@ -15,6 +15,7 @@ pub struct Download {
     start: Vec<u8>,
     reader: Reader,
     failure: Option<Error>,
+    /// Whether reads verify the input as a backup; see [`Download::allow_other_formats`].
     is_checked: bool,
     /// The origin of a cluster that is restored from this backup, if it is a scheduled one.
     pub origin: Option<Origin>,
@@ -25,6 +26,7 @@ impl Download {
     /// `keys`.
     pub fn new(location: Location, input: Box<dyn Read>, keys: Option<&Keys>) -> Result<Download, Error> {
         let (mut start, mut input) = peek(input).map_err(|error| read_error(&location, &error))?;
+
         let is_encrypted = is_encrypted(&start);
         if is_encrypted {
             let missing = || {
@@ -37,6 +39,7 @@ impl Download {
                 keys.ok_or_else(missing)?.decrypt(input).map_err(|error| header_error(&location, error))?;
             (start, input) = peek(Box::new(plaintext)).map_err(|error| read_error(&location, &error))?;
         }
+
         Ok(Download {
             location,
             input,
@@ -84,6 +87,7 @@ impl Download {
 
     /// Reads only as far as the header, so that damage behind it does not matter.
     pub(crate) fn into_header(mut self) -> Result<(Header, Ancestry), Error> {
+        // Read single bytes, so that the reader never sees the frames after the header.
         while self.reader.header().is_none() && self.read_and_check(&mut [0])? > 0 {}
         let header =
             self.reader.header().cloned().ok_or_else(|| self.format_error(&BackupError::NotABackup))?;
@@ -95,6 +99,8 @@ impl Download {
         if !self.is_checked {
             return Ok(bytes);
         }
+
+        // At the end of the input, the backup must be complete.
         if bytes == 0 && !buffer.is_empty() {
             self.reader.finish().map_err(|error| self.format_error(&error))?;
         } else {
@@ -109,16 +115,16 @@ impl Download {
         } else {
             ErrorKind::Damaged
         };
+
         let hint = mistaken(&self.start).filter(|_| *error == BackupError::NotABackup);
-        Error::new(
-            kind,
-            format!("{}: {error}{}", self.location, hint.map(|hint| format!("; {hint}")).unwrap_or_default()),
-        )
+        let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
+        Error::new(kind, format!("{}: {error}{hint}", self.location))
     }
 }
 
 impl Read for Download {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        // A failure is final, because the backup's reader must not be used after an error.
         let read = match self.failure.clone() {
             Some(error) => Err(error),
             None => self.read_and_check(buffer),

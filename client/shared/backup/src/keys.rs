@@ -47,6 +47,7 @@ impl Keys {
                 "it is a public key, but verifying a backup needs the private key; {advice}"
             ));
         }
+
         // The library's errors name a line, and never quote it.
         let file = IdentityFile::from_buffer(lines.join("\n").as_bytes())
             .map_err(|error| format!("{error}; {advice}"))?;

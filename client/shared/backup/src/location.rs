@@ -76,6 +76,7 @@ impl FromStr for Location {
         if !Location::is_url(text) {
             return Ok(Location::Local(text.into()));
         }
+
         let (scheme, rest) = text.trim().split_once("://").unwrap_or_default();
         let parsed = match scheme.to_ascii_lowercase().as_str() {
             "s3" => parse_s3(rest),
@@ -103,6 +104,7 @@ fn parse_s3(rest: &str) -> Result<Location, &'static str> {
             "expected s3://BUCKET/PREFIX/, with letters, digits, dots and hyphens in the bucket's name",
         );
     }
+
     let parts: Vec<&str> = key.split('/').filter(|part| !part.is_empty()).collect();
     if parts.iter().any(|part| matches!(*part, "." | "..")) {
         return Err("an S3 URL cannot contain `.` or `..` between slashes");

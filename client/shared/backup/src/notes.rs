@@ -1,6 +1,6 @@
 //! The remarks in a node's status about backups that an operator should know of.
 
-use crate::{Ancestry, Catalog};
+use crate::{Ancestry, BackupName, Catalog};
 use balsa_wire::time;
 
 /// The maximum number of notes of each kind.
@@ -15,23 +15,34 @@ pub fn notes(catalog: &Catalog, cluster: u64, ancestry: &Ancestry, now_ms: u64) 
             backup.name
         ))
     });
+    let mut notes: Vec<String> = held.take(NOTES_MAX).collect();
+
     // Deleting another cluster's backups must not be suggested while they are the only ones.
     let has_own = catalog.of(cluster).any(|backup| backup.is_verified);
-    let others =
-        catalog.newest_of_each().into_iter().filter(|newest| has_own && newest.cluster != cluster).map(
-            |newest| {
-                let (other, count, time) =
-                    (newest.cluster, catalog.of(newest.cluster).count(), time::format(newest.time_ms));
-                let relation = if ancestry.continues(cluster, other, catalog) {
-                    format!("this cluster continues them; `balsa backup --delete-cluster {other:016x} DESTINATION` deletes them")
-                } else {
-                    format!(
-                        "this cluster does not continue them, so they may have the only copy of some writes, and a restore may need \
-                         a cluster ID (theirs is {other:016x})"
-                    )
-                };
-                format!("another cluster has backups here ({count}, the newest from {time}); {relation}")
-            },
-        );
-    held.take(NOTES_MAX).chain(others.take(NOTES_MAX)).collect()
+    if has_own {
+        let others = catalog.newest_of_each().into_iter().filter(|newest| newest.cluster != cluster);
+        for newest in others.take(NOTES_MAX) {
+            notes.push(other_cluster_note(newest, catalog, cluster, ancestry));
+        }
+    }
+    notes
+}
+
+/// Describes the backups of the cluster whose newest one is `newest`, and whether `cluster` continues them.
+fn other_cluster_note(newest: BackupName, catalog: &Catalog, cluster: u64, ancestry: &Ancestry) -> String {
+    let other = newest.cluster;
+    let count = catalog.of(other).count();
+    let time = time::format(newest.time_ms);
+
+    let relation = if ancestry.continues(cluster, other, catalog) {
+        format!(
+            "this cluster continues them; `balsa backup --delete-cluster {other:016x} DESTINATION` deletes them"
+        )
+    } else {
+        format!(
+            "this cluster does not continue them, so they may have the only copy of some writes, and a restore may need \
+             a cluster ID (theirs is {other:016x})"
+        )
+    };
+    format!("another cluster has backups here ({count}, the newest from {time}); {relation}")
 }

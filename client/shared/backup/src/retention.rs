@@ -32,7 +32,7 @@ pub struct Retention {
 }
 
 /// The changes that retention makes. The holds must be written first.
-pub(crate) struct Plan {
+pub(crate) struct RetentionPlan {
     pub(crate) holds: Vec<Hold>,
     /// The backups to delete, newest first.
     pub(crate) expired: Vec<BackupName>,
@@ -78,11 +78,13 @@ impl Retention {
     /// Returns the backups among which to look for a drop: those of the last `drop_days`, and at least the
     /// last two.
     pub(crate) fn recent<'a>(&self, backups: &'a [Backup], taken: BackupName) -> &'a [Backup] {
-        let young = backups
-            .iter()
-            .rposition(|backup| backup.name.time_ms + self.hold_ms() > taken.time_ms)
-            .map_or(0, |last| last + 1);
-        if self.drop_days == 0 { &[] } else { &backups[..young.clamp(2, RECENT_MAX).min(backups.len())] }
+        if self.drop_days == 0 {
+            return &[];
+        }
+
+        let is_young = |backup: &Backup| backup.name.time_ms + self.hold_ms() > taken.time_ms;
+        let young = backups.iter().rposition(is_young).map_or(0, |last| last + 1);
+        &backups[..young.clamp(2, RECENT_MAX).min(backups.len())]
     }
 
     /// Decides about `backups`, newest first, after `taken` has been verified. `keys` returns the number of
@@ -92,16 +94,21 @@ impl Retention {
         backups: &[Backup],
         taken: BackupName,
         keys: impl Fn(&BackupName) -> Option<u64>,
-    ) -> Plan {
+    ) -> RetentionPlan {
         let (kept, holds) = self.guard_against_drops(backups, taken, keys);
-        let mut plan = Plan { holds, expired: Vec::new() };
+        let mut plan = RetentionPlan { holds, expired: Vec::new() };
+
+        // Keep the newest backup of each of the last hours, days and weeks that have one.
         let mut periods = [(HOUR_MS, self.hourly), (DAY_MS, self.daily), (7 * DAY_MS, self.weekly)]
             .map(|(length_ms, count)| (length_ms, count as usize, BTreeSet::new()));
         for (position, backup) in (0..).zip(backups) {
             let mut is_kept = position < self.last || kept.contains(&backup.name);
             for (length_ms, count, covered) in &mut periods {
-                is_kept |= covered.len() < *count
-                    && covered.insert((backup.name.time_ms + SINCE_MONDAY_MS) / *length_ms);
+                // A backup covers its periods even if it is already kept for another reason.
+                let period = (backup.name.time_ms + SINCE_MONDAY_MS) / *length_ms;
+                if covered.len() < *count && covered.insert(period) {
+                    is_kept = true;
+                }
             }
             if !is_kept {
                 plan.expired.push(backup.name);
@@ -117,13 +124,14 @@ impl Retention {
         taken: BackupName,
         keys: impl Fn(&BackupName) -> Option<u64>,
     ) -> (HashSet<BackupName>, Vec<Hold>) {
-        let (mut holds, mut kept) = (Vec::new(), HashSet::from([taken]));
+        let recent = self.recent(backups, taken);
+        let counted: Vec<(&Backup, u64)> =
+            recent.iter().filter_map(|backup| Some((backup, keys(&backup.name)?))).collect();
+
+        // For each backup, find the newest earlier one with more than twice its keys, and hold that one
+        // unless it already has a hold.
+        let mut holds = Vec::new();
         let mut before_drops = HashSet::new();
-        let counted: Vec<(&Backup, u64)> = self
-            .recent(backups, taken)
-            .iter()
-            .filter_map(|backup| Some((backup, keys(&backup.name)?)))
-            .collect();
         for (position, (_, after)) in counted.iter().enumerate() {
             let before = counted[position..].iter().find(|(_, before)| *before > after.saturating_mul(2));
             if let Some((Backup { name, held_until_ms: None, .. }, _)) = before
@@ -136,8 +144,10 @@ impl Retention {
                 });
             }
         }
+
         // A slow deletion spans many backups, so the fullest one stays, and so does the fullest one since the
         // last drop.
+        let mut kept = HashSet::from([taken]);
         let since_drop = counted.iter().take_while(|(backup, _)| backup.held_until_ms.is_none()).count();
         for range in [&counted[..], &counted[..since_drop]] {
             kept.extend(range.iter().rev().max_by_key(|(_, keys)| *keys).map(|(backup, _)| backup.name));
@@ -147,17 +157,20 @@ impl Retention {
         let now_ms = backups.iter().take(2).map(|backup| backup.name.time_ms).min();
         let mut held: Vec<BackupName> =
             backups.iter().filter(|backup| backup.held_until_ms > now_ms).map(|backup| backup.name).collect();
+
+        // Of the holds that have not ended, the newest and the fullest ones count.
         before_drops.extend(held.iter().take(HOLDS_MAX));
         held.sort_by_key(|name| std::cmp::Reverse(keys(name).unwrap_or(u64::MAX)));
         before_drops.extend(held.iter().take(HOLDS_MAX));
+
         // The backup after a drop has the last writes before it in its history.
         let pairs = backups.windows(2).filter(|pair| before_drops.contains(&pair[1].name));
         kept.extend(pairs.map(|pair| pair[0].name));
         kept.extend(before_drops);
+
         // A backup that this node cannot read, as during a key rotation, may be the last one before a drop.
-        kept.extend(
-            self.recent(backups, taken).iter().map(|backup| backup.name).find(|name| keys(name).is_none()),
-        );
+        let unreadable = recent.iter().map(|backup| backup.name).find(|name| keys(name).is_none());
+        kept.extend(unreadable);
         (kept, holds)
     }
 

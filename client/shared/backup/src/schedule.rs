@@ -31,6 +31,8 @@ impl Schedule {
     /// Returns the time at which the next backup is due. `is_active` tells whether the node with an ID is a
     /// responsive member.
     pub fn due_ms(&self, catalog: &Catalog, now_ms: u64, is_active: impl Fn(u64) -> bool) -> u64 {
+        // Another node's backup that is in progress counts like a finished one, so that only one node takes
+        // it.
         let in_progress = catalog.claims.iter().filter(|claim| {
             claim.cluster == self.cluster
                 && claim.node != self.node
@@ -38,11 +40,9 @@ impl Schedule {
                 && self.is_plausible(claim.time_ms, now_ms)
         });
         let newest_ms = self.newest(catalog, now_ms).map(|newest| newest.name.time_ms);
-        in_progress
-            .map(|claim| claim.time_ms)
-            .chain(newest_ms)
-            .max()
-            .map_or(0, |time_ms| time_ms + self.interval_ms)
+
+        let latest_ms = in_progress.map(|claim| claim.time_ms).chain(newest_ms).max();
+        latest_ms.map_or(0, |time_ms| time_ms + self.interval_ms)
     }
 
     /// Returns this cluster's claims that no node works on any more. `is_member` tells whether the node with

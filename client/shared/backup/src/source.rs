@@ -77,8 +77,12 @@ impl Source {
         if let Some(file) = &self.file {
             return self.download_file(file, options);
         }
+
         let mut catalog = self.candidates(options)?;
         catalog.backups.retain(|backup| options.allows_time(backup) && options.allows_cluster(backup));
+
+        // The first cluster has the highest revision. If another has a later backup, the fork is not in the
+        // past.
         let clusters = catalog.newest_of_each();
         if clusters.iter().any(|other| other.time_ms > clusters[0].time_ms) {
             return Err(choice::fork(&self.destination, &clusters, options));
@@ -102,6 +106,7 @@ impl Source {
             let result = read(&mut download);
             download.failure().cloned().map_or(Ok(result), Err)
         };
+
         if let Some(file) = &self.file {
             let mut download = self.download_file(file, options)?;
             if !options.is_unattended {
@@ -109,15 +114,16 @@ impl Source {
             }
             return attempt(download)?;
         }
+
+        // List the backups in the order in which to try them. The list is never empty.
         let catalog = self.candidates(options)?;
-        let mut backups: Vec<_> = catalog
-            .of(choice::choose(&self.destination, &catalog, options)?)
-            .filter(|backup| options.allows_time(backup))
-            .collect();
+        let cluster = choice::choose(&self.destination, &catalog, options)?;
+        let mut backups: Vec<_> = catalog.of(cluster).filter(|backup| options.allows_time(backup)).collect();
         if let Some(moment) = options.covering {
             // The clusters form a chain unless one is named, so the moment may belong to an ancestor.
             backups = self.after(&catalog, moment, options)?;
         }
+
         let mut skipped_ms = Vec::new();
         loop {
             let name = backups[skipped_ms.len()].name;
@@ -129,13 +135,13 @@ impl Source {
                 }
                 attempt(download)
             };
+
             // Damage counts only if a second read finds it too, because the transfer may be at fault.
-            match read_once()
-                .or_else(|error| if error.kind() == ErrorKind::Damaged { read_once() } else { Err(error) })
-            {
-                Err(error) if error.kind() == ErrorKind::Damaged && skipped_ms.len() + 1 < backups.len() => {
-                    on_skip(&error)
-                }
+            let result = read_once()
+                .or_else(|error| if error.kind() == ErrorKind::Damaged { read_once() } else { Err(error) });
+            let has_next = skipped_ms.len() + 1 < backups.len();
+            match result {
+                Err(error) if error.kind() == ErrorKind::Damaged && has_next => on_skip(&error),
                 result => return result?,
             }
             skipped_ms.push(name.time_ms);
@@ -144,7 +150,11 @@ impl Source {
 
     /// Returns the newest scheduled backup from before `moment`.
     pub fn last_before(&self, moment: Moment, options: ReadOptions<'_>) -> Option<BackupName> {
-        let catalog = self.file.is_none().then(|| self.catalog().ok())??;
+        if self.file.is_some() {
+            return None;
+        }
+
+        let catalog = self.catalog().ok()?;
         let mut names =
             catalog.backups.iter().filter(|backup| options.allows_cluster(backup)).map(|backup| backup.name);
         names.find(|name| !is_after(*name, moment))
@@ -160,7 +170,9 @@ impl Source {
         let all = catalog.backups.iter().rev().filter(|backup| options.allows_cluster(backup));
         let (after, before): (Vec<_>, Vec<_>) = all.partition(|backup| is_after(backup.name, moment));
         let Some(newest) = before.last().filter(|_| after.is_empty()) else { return Ok(after) };
-        let (location, time) = (self.destination.location(), time::format_exactly(newest.name.time_ms));
+
+        let location = self.destination.location();
+        let time = time::format_exactly(newest.name.time_ms);
         let message = format!(
             "{location} has no backup after {moment}: the newest is from {time}, at revision {}",
             newest.name.revision
@@ -168,13 +180,18 @@ impl Source {
         Err(Error::new(ErrorKind::NotFound, message))
     }
 
+    /// Starts to read the source's single file. Rejects the options that choose among backups, instead of
+    /// ignoring them.
     fn download_file(&self, name: &str, options: ReadOptions<'_>) -> Result<Download, Error> {
-        let other_cluster = options
-            .cluster
-            .filter(|cluster| BackupName::parse(name).is_none_or(|name| name.cluster != *cluster));
-        let Some(option) = options.at_ms.map(|_| "--at").or(other_cluster.map(|_| "a cluster ID")) else {
+        let is_of = |cluster: u64| BackupName::parse(name).is_some_and(|name| name.cluster == cluster);
+        let option = if options.at_ms.is_some() {
+            "--at"
+        } else if options.cluster.is_some_and(|cluster| !is_of(cluster)) {
+            "a cluster ID"
+        } else {
             return self.download(name, options);
         };
+
         let file = self.destination.location().join(name);
         Err(Error::new(
             ErrorKind::Settings,
@@ -186,20 +203,20 @@ impl Source {
         let mut download = self.destination.download(name, options.keys)?;
         download.origin = BackupName::parse(name)
             .map(|name| origin(&format!("{:016x}", name.cluster), name.revision, name.time_ms));
+        if download.is_encrypted() || !options.require_encryption {
+            return Ok(download);
+        }
+
+        // A file that is named as an encrypted one counts as damaged, so that a restore can skip it.
         let location = download.location();
-        if !download.is_encrypted() && name.ends_with(".age") && options.require_encryption {
-            return Err(Error::new(
-                ErrorKind::Damaged,
-                format!("{location}: the encrypted backup has no valid header"),
-            ));
+        if name.ends_with(".age") {
+            let message = format!("{location}: the encrypted backup has no valid header");
+            return Err(Error::new(ErrorKind::Damaged, message));
         }
-        if !download.is_encrypted() && options.require_encryption {
-            let message = format!(
-                "{location} is not encrypted, although a backup key is set; if you trust it, restore it without the key"
-            );
-            return Err(Error::new(ErrorKind::Key, message));
-        }
-        Ok(download)
+        let message = format!(
+            "{location} is not encrypted, although a backup key is set; if you trust it, restore it without the key"
+        );
+        Err(Error::new(ErrorKind::Key, message))
     }
 
     /// Lists the backups. Fails unless one of them has the time and the cluster in `options`.
@@ -210,6 +227,7 @@ impl Source {
             Err(error) if error.kind() == ErrorKind::Empty && options.cluster.is_some() => Catalog::default(),
             catalog => catalog?,
         };
+
         let wanted = catalog.backups.iter().filter(|backup| options.allows_cluster(backup));
         let at_ms = options.at_ms.unwrap_or(u64::MAX);
         let message = match wanted.map(|backup| backup.name.time_ms).min() {
@@ -240,8 +258,11 @@ impl Source {
             }
             (catalog, _) => catalog?,
         };
+        if !catalog.backups.is_empty() {
+            return Ok(catalog);
+        }
+
         let (kind, message) = match catalog.others.last() {
-            _ if !catalog.backups.is_empty() => return Ok(catalog),
             Some(other) => (
                 ErrorKind::Conflict,
                 format!(

@@ -78,9 +78,8 @@ pub fn since_boot() -> Duration {
 pub fn raise_open_files_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let wanted = limit.maximum.or(os::OPEN_FILES_MAX);
-    if limit.current.is_some_and(|current| wanted.is_none_or(|wanted| current < wanted))
-        && setrlimit(Resource::Nofile, Rlimit { current: wanted, ..limit }).is_ok()
-    {
+    let can_raise = limit.current.is_some_and(|current| wanted.is_none_or(|wanted| current < wanted));
+    if can_raise && setrlimit(Resource::Nofile, Rlimit { current: wanted, ..limit }).is_ok() {
         return wanted;
     }
     limit.current

@@ -72,6 +72,8 @@ impl Storage for Directory {
     fn begin(&self, name: &str, capacity: &Capacity) -> Result<Box<dyn Upload + '_>, Error> {
         let file =
             File::create_new(self.partial(name)).map_err(|error| failed("write to", &self.0, &error))?;
+
+        // Space needs to be reserved only on the file system that has the node's data.
         let device = |path: &Path| fs::metadata(path).ok().map(|directory| directory.dev());
         let reserved_bytes = (device(&self.0) == device(&capacity.data)).then_some(capacity.reserved_bytes);
         Ok(Box::new(PartialFile {
@@ -103,7 +105,10 @@ struct PartialFile<'a> {
 
 impl PartialFile<'_> {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if let Some(reserved_bytes) = self.reserved_bytes.filter(|_| self.unsynced_bytes == 0) {
+        // Check the free space once per sync, and not for every write.
+        if self.unsynced_bytes == 0
+            && let Some(reserved_bytes) = self.reserved_bytes
+        {
             let space = rustix::fs::fstatvfs(&self.file)?;
             if space.f_bavail.saturating_mul(space.f_frsize) < reserved_bytes {
                 let why = format!(
@@ -113,6 +118,7 @@ impl PartialFile<'_> {
                 return Err(io::Error::new(io::ErrorKind::StorageFull, why));
             }
         }
+
         self.file.write_all(bytes)?;
         self.unsynced_bytes += bytes.len();
         if self.unsynced_bytes >= SYNC_BYTES { self.sync() } else { Ok(()) }

@@ -101,22 +101,19 @@ impl Prefix {
     /// Returns a client that sends the signed `Content-MD5` of `body`. A bucket with Object Lock requires a
     /// checksum, and many stores reject the newer kinds that the library offers.
     fn store_for(&self, body: &[u8]) -> Result<AmazonS3, Error> {
+        let md5 = HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(body))).map_err(failure::setup)?;
         let mut headers = HeaderMap::new();
-        headers.insert(
-            "content-md5",
-            HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(body))).map_err(failure::setup)?,
-        );
-        self.builder
-            .clone()
-            .with_client_options(ClientOptions::new().with_default_headers(headers))
-            .build()
-            .map_err(failure::setup)
+        headers.insert("content-md5", md5);
+
+        let options = ClientOptions::new().with_default_headers(headers);
+        self.builder.clone().with_client_options(options).build().map_err(failure::setup)
     }
 
     /// Returns the size of an object from a listing. Some stores answer a HEAD request for a prefix as if it
     /// were an object.
     fn size(&self, name: &str) -> Result<Option<u64>, Error> {
-        let (path, objects) = (self.path(name)?, self.list_page(name, None)?.result.objects);
+        let path = self.path(name)?;
+        let objects = self.list_page(name, None)?.result.objects;
         Ok(objects.iter().find(|object| object.location == path).map(|object| object.size))
     }
 
@@ -134,9 +131,14 @@ impl fmt::Debug for Prefix {
 
 impl Storage for Prefix {
     fn list(&self) -> Result<Vec<Entry>, Error> {
-        let (folder, mut entries, mut token, mut objects) = (self.path("")?, Vec::new(), None, 0);
+        let folder = self.path("")?;
+        let mut entries = Vec::new();
+        let mut token = None;
+        let mut objects = 0;
+
         while objects <= OBJECTS_MAX {
             let page = self.list_page("", token)?;
+            // Even an empty page counts, so that an endless series of pages reaches the limit.
             objects += page.result.objects.len().max(10);
             for object in page.result.objects.iter().filter(|object| object.location != folder) {
                 // Skipping a key that the store has encoded in an unexpected way could make a destination
@@ -148,11 +150,13 @@ impl Storage for Prefix {
                     .ok_or_else(|| failure::not_s3(&self.bucket))?;
                 entries.push(Entry { name: name.to_owned(), bytes: object.size });
             }
+
             token = page.page_token.filter(|token| !token.is_empty());
             if token.is_none() {
                 return Ok(entries);
             }
         }
+
         Err(Error::new(
             ErrorKind::Settings,
             format!("{self:?} has too many objects; delete old backups, or give them their own prefix"),
@@ -165,6 +169,7 @@ impl Storage for Prefix {
 
     fn open(&self, name: &str) -> Result<Box<dyn Read>, Error> {
         let object = self.run("read", name, self.store.get(&self.path(name)?))?;
+        // The size is also 0 if a proxy has dropped the length; see `transport`.
         let size = if object.meta.size > 0 { object.meta.size } else { self.size(name)?.unwrap_or(0) };
         Ok(Box::new(ObjectReader {
             chunks: object.into_stream(),
@@ -240,11 +245,14 @@ impl ObjectReader {
         if self.fruitless > FRUITLESS_RESUMES_MAX {
             return Err(error);
         }
+
         let rest = GetOptions { range: Some(GetRange::Offset(self.received)), ..GetOptions::default() };
-        let (storage, path) = (&self.storage, self.storage.path(&self.name)?);
+        let storage = &self.storage;
+        let path = storage.path(&self.name)?;
         let object =
             storage.run("read", &self.name, storage.store.get_opts(&path, rest)).map_err(|_| error)?;
-        (self.chunks, self.resumed_at) = (object.into_stream(), self.received);
+        self.chunks = object.into_stream();
+        self.resumed_at = self.received;
         Ok(())
     }
 }
@@ -294,9 +302,11 @@ impl MultipartUpload<'_> {
 
 impl Write for MultipartUpload<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        // A full part is sent only when more data arrives, so that `finish` does not send an empty last part.
         if self.part.len() == self.part_bytes {
             self.send_part()?;
         }
+
         let free_bytes = self.part_bytes - self.part.len();
         let taken = bytes.len().min(free_bytes);
         self.part.reserve(free_bytes);
@@ -317,12 +327,15 @@ impl Upload for MultipartUpload<'_> {
 
     fn finish(&mut self) -> Result<(), Error> {
         self.send_part()?;
-        let (storage, parts) = (self.storage, std::mem::take(&mut self.uploaded));
+
+        let storage = self.storage;
+        let parts = std::mem::take(&mut self.uploaded);
         let mut wait = Duration::ZERO;
         let request = storage.store.complete_multipart(&self.path, &self.id, parts).inspect_err(|error| {
             wait = if failure::may_be_in_progress(error) { ASSEMBLY_TIMEOUT } else { Duration::ZERO };
         });
         let Err(error) = storage.run("write to", "", request) else { return Ok(()) };
+
         // The request is not idempotent. If a response was lost, the retry fails although the object exists,
         // or soon will.
         let until = Instant::now() + wait;
@@ -330,6 +343,7 @@ impl Upload for MultipartUpload<'_> {
             match storage.size(&self.name) {
                 Ok(Some(bytes)) if bytes == self.bytes => return Ok(()),
                 Ok(None) | Err(_) if Instant::now() < until => std::thread::sleep(ASSEMBLY_POLL_INTERVAL),
+                // The outcome is unknown, which `claim::write` recognizes by this kind of error.
                 Ok(None) | Err(_) if !wait.is_zero() => {
                     return Err(Error::new(ErrorKind::Unreachable, error.to_string()));
                 }

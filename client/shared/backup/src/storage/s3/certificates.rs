@@ -22,6 +22,7 @@ pub(super) fn config(bundle: Option<String>) -> Result<ClientConfig, Error> {
     trusted.extend(
         balsa_wire::ca_variables::certificates(&["SSL_CERT_FILE"]).into_iter().map(CertificateDer::from),
     );
+
     if let Some(path) = bundle {
         // A certificate in place of its path would fill the message.
         let unusable = |why: &dyn Display| {
@@ -37,6 +38,7 @@ pub(super) fn config(bundle: Option<String>) -> Result<ClientConfig, Error> {
         }
         trusted.extend(certificates);
     }
+
     let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(failure::setup)?;
@@ -77,7 +79,11 @@ impl ServerCertVerifier for Verifier {
         let parsed = ParsedCertificate::try_from(certificate)?;
         let (_, fields) =
             x509_parser::parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
-        if !(self.trusted.iter().any(|trusted| trusted == certificate) && fields.validity().is_valid()) {
+
+        // A certificate that is itself trusted needs no chain, but it must be within its validity period.
+        let is_trusted_itself =
+            self.trusted.iter().any(|trusted| trusted == certificate) && fields.validity().is_valid();
+        if !is_trusted_itself {
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
                 &self.roots,
@@ -86,6 +92,7 @@ impl ServerCertVerifier for Verifier {
                 self.algorithms.all,
             )?;
         }
+
         // Name constraints do not cover the common name, so it does not count below an intermediate CA.
         let has_common_name = intermediates.is_empty()
             && matches!(fields.subject_alternative_name(), Ok(None))

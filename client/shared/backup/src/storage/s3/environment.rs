@@ -52,14 +52,19 @@ pub(super) fn bucket(name: &str, variables: Variables<'_>) -> Result<Bucket, Err
             "AWS_REGION is not the name of a region, such as eu-west-1",
         ));
     }
+
     let custom = first(variables, &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]);
     // The wildcard certificate of AWS does not cover a bucket name with dots.
     let is_label = name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-'));
     let is_virtual = wants_virtual_host(variables)?.unwrap_or(custom.is_none() && is_label);
+
+    // Add the bucket to the path, or to the host name unless the endpoint already starts with it.
     let mut url = endpoint(custom, "s3", &region)?;
+    let host_has_bucket =
+        url.domain().and_then(|host| host.split_once('.')).is_some_and(|(label, _)| label == name);
     if !is_virtual {
         url.set_path(&format!("{}/{name}", url.path().trim_end_matches('/')));
-    } else if url.domain().is_none_or(|host| host.split_once('.').is_none_or(|(label, _)| label != name)) {
+    } else if !host_has_bucket {
         let host = url.domain().map(|host| format!("{name}.{host}"));
         url.set_host(host.as_deref()).map_err(|_| {
             Error::new(ErrorKind::Settings, "virtual-hosted style needs a host name in AWS_ENDPOINT_URL")
@@ -87,11 +92,12 @@ fn endpoint(custom: Option<String>, service: &str, region: &str) -> Result<Url, 
         _ => "amazonaws.com",
     };
     let text = custom.unwrap_or_else(|| format!("{service}.{region}.{domain}"));
-    let url = Url::parse(&if text.contains("://") { text } else { format!("https://{text}") }).ok();
-    url.filter(|url| {
+    let text = if text.contains("://") { text } else { format!("https://{text}") };
+
+    let is_usable = |url: &Url| {
         matches!(url.scheme(), "http" | "https") && !url.authority().contains('@') && url.query().is_none()
-    })
-    .ok_or_else(|| {
+    };
+    Url::parse(&text).ok().filter(is_usable).ok_or_else(|| {
         Error::new(
             ErrorKind::Settings,
             "AWS_ENDPOINT_URL is not of the form https://HOST or http://HOST:PORT",
@@ -101,12 +107,14 @@ fn endpoint(custom: Option<String>, service: &str, region: &str) -> Result<Url, 
 
 /// Returns a builder whose clients share their connections and their cached credentials.
 pub(super) fn builder(bucket: &Bucket, variables: Variables<'_>) -> Result<AmazonS3Builder, Error> {
-    if first(variables, &[KEY_ID, SECRET, WEB_IDENTITY, RELATIVE_URI, FULL_URI]).is_none()
-        && first(variables, &["AWS_EC2_METADATA_DISABLED"])
-            .is_none_or(|value| !value.eq_ignore_ascii_case("false"))
-    {
+    // The instance metadata service is used only if it is enabled explicitly.
+    let has_source = first(variables, &[KEY_ID, SECRET, WEB_IDENTITY, RELATIVE_URI, FULL_URI]).is_some()
+        || first(variables, &["AWS_EC2_METADATA_DISABLED"])
+            .is_some_and(|value| value.eq_ignore_ascii_case("false"));
+    if !has_source {
         return Err(missing(&format!("{KEY_ID} and {SECRET} are")));
     }
+
     let tls = certificates::config(first(variables, &["AWS_CA_BUNDLE"]))?;
     let builder = AmazonS3Builder::new()
         .with_bucket_name(&bucket.name)
@@ -117,6 +125,8 @@ pub(super) fn builder(bucket: &Bucket, variables: Variables<'_>) -> Result<Amazo
         .with_disable_bulk_delete(true)
         .with_retry(RETRY)
         .with_http_connector(Transport::new(&tls)?);
+
+    // This client is built only for its credential provider, which all later clients share.
     let source = with_credentials(builder.clone(), &bucket.region, &tls, variables)?
         .build()
         .map_err(failure::setup)?;
@@ -133,13 +143,18 @@ fn with_credentials(
 ) -> Result<AmazonS3Builder, Error> {
     let get = |name: &str| first(variables, &[name]);
     let require = |name: &str| get(name).ok_or_else(|| missing(&format!("{name} is")));
-    let optional = |builder: AmazonS3Builder, key, name| {
-        get(name).into_iter().fold(builder, |builder, value| builder.with_config(key, value))
+    let optional = |builder: AmazonS3Builder, key, name| match get(name) {
+        Some(value) => builder.with_config(key, value),
+        None => builder,
     };
+
+    // An access key. Half of one is an error, and not a reason to try the next source.
     if get(KEY_ID).or(get(SECRET)).is_some() {
         let builder = builder.with_access_key_id(require(KEY_ID)?).with_secret_access_key(require(SECRET)?);
         return Ok(optional(builder, Key::Token, "AWS_SESSION_TOKEN"));
     }
+
+    // A web identity token, which STS exchanges for temporary credentials.
     if let Some(file) = get(WEB_IDENTITY) {
         let sts = endpoint(first(variables, &["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"]), "sts", region)?;
         let builder = builder
@@ -151,6 +166,8 @@ fn with_credentials(
             "AWS_ROLE_SESSION_NAME",
         ));
     }
+
+    // A local agent: that of the container, or else the instance metadata service.
     let token = get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
         .map(Authorization::File)
         .or(get("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(Authorization::Token));
@@ -159,6 +176,7 @@ fn with_credentials(
     if let Some(url) = get("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
         builder = builder.with_metadata_endpoint(url.trim_end_matches('/'));
     }
+
     if let Some(uri) = get(RELATIVE_URI) {
         Ok(builder.with_config(Key::ContainerCredentialsRelativeUri, uri))
     } else if let Some(uri) = get(FULL_URI) {

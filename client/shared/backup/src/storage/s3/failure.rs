@@ -62,18 +62,24 @@ impl Request<'_> {
         }
     }
 
+    /// Explains an error response. `region` is the bucket's region, if a response header has named it.
     fn rejected(&self, status: StatusCode, region: Option<&str>, body: &str) -> Error {
-        use ErrorKind::{Credentials, Full, NotFound, Settings, Storage};
+        use ErrorKind::{Credentials, NotFound, Settings, Storage};
         let Request { bucket, verb, url, .. } = self;
-        let (name, endpoint) = (&bucket.name, endpoint(bucket));
-        let region = region.or_else(|| element(body, "Region")).filter(|region| *region != bucket.region);
-        if let Some(region) = region.filter(|_| status.is_redirection() || status == StatusCode::BAD_REQUEST)
+        let name = &bucket.name;
+        let endpoint = endpoint(bucket);
+
+        let may_be_wrong_region = status.is_redirection() || status == StatusCode::BAD_REQUEST;
+        if may_be_wrong_region
+            && let Some(region) = region.or_else(|| element(body, "Region"))
+            && region != bucket.region
         {
             return Error::new(
                 Settings,
                 format!("the bucket {name} is in the region {}; set AWS_REGION", self.quote(region)),
             );
         }
+
         let store = format!("the S3 store at {endpoint}");
         let (kind, message) = match element(body, "Code").unwrap_or_default() {
             "NoSuchBucket" => {
@@ -115,33 +121,42 @@ impl Request<'_> {
                     "a proxy in front of {store} responds with {status}; let it accept requests of 8 MiB or more"
                 ),
             ),
-            code => {
-                let kind = match status {
-                    _ if code.contains("Quota") || code.contains("StorageFull") => Full,
-                    StatusCode::INSUFFICIENT_STORAGE => Full,
-                    StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Credentials,
-                    StatusCode::NOT_FOUND => NotFound,
-                    _ => Storage,
-                };
-                let response = match element(body, "Message") {
-                    Some(message) => format!("{code} ({})", message.trim_end_matches('.')),
-                    None if code.is_empty() && !body.contains('<') => format!("{status} {body}"),
-                    None => format!("{status} {code}"),
-                };
-                (kind, format!("cannot {verb} {url}: {endpoint} responds with {}", self.quote(&response)))
-            }
+            code => return self.rejected_with_other_code(status, code, body),
         };
         Error::new(kind, message)
+    }
+
+    /// Explains an error response for which there is no specific advice, by quoting it. `code` is empty if
+    /// the response has none.
+    fn rejected_with_other_code(&self, status: StatusCode, code: &str, body: &str) -> Error {
+        let kind = match status {
+            _ if code.contains("Quota") || code.contains("StorageFull") => ErrorKind::Full,
+            StatusCode::INSUFFICIENT_STORAGE => ErrorKind::Full,
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => ErrorKind::Credentials,
+            StatusCode::NOT_FOUND => ErrorKind::NotFound,
+            _ => ErrorKind::Storage,
+        };
+
+        let response = match element(body, "Message") {
+            Some(message) => format!("{code} ({})", message.trim_end_matches('.')),
+            // Plain text is worth quoting, unlike markup.
+            None if code.is_empty() && !body.contains('<') => format!("{status} {body}"),
+            None => format!("{status} {code}"),
+        };
+
+        let Request { bucket, verb, url, .. } = self;
+        let endpoint = endpoint(bucket);
+        Error::new(kind, format!("cannot {verb} {url}: {endpoint} responds with {}", self.quote(&response)))
     }
 
     /// Prepares text from the store for an error message: removes any credentials that it repeats, and
     /// shortens it.
     fn quote(&self, text: &str) -> String {
         let AwsCredential { key_id, secret_key, token } = self.credential;
-        let text = token
-            .iter()
-            .chain([secret_key, key_id])
-            .fold(text.to_owned(), |text, secret| text.replace(secret, "***"));
+        let mut text = text.to_owned();
+        for secret in token.iter().chain([secret_key, key_id]) {
+            text = text.replace(secret, "***");
+        }
         text.trim().chars().take(QUOTED_CHARS_MAX).collect()
     }
 }

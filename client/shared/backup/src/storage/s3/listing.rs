@@ -14,11 +14,14 @@ pub(super) fn without_foreign_entries(listing: &str) -> String {
             _ => kept.extend(["<Contents>", text]),
         }
     }
+
+    // Renaming the elements of the subdirectories makes the library skip them.
     kept.replace("CommonPrefixes>", "Ignored>")
 }
 
 /// Returns whether a key, as it is written in XML, is not a valid path.
 fn is_foreign(key: &str) -> bool {
+    // XML writes a control character as a numeric reference, such as `&#13;` or `&#xD;`.
     let code = |reference: &str| {
         let digits = reference.split(';').next()?;
         digits.strip_prefix('x').map_or_else(|| digits.parse(), |hex| u8::from_str_radix(hex, 16)).ok()

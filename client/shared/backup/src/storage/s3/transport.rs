@@ -130,6 +130,7 @@ impl HttpService for Transport {
             // Some stores require the length even if it is zero.
             head.headers.insert(CONTENT_LENGTH, body.len().into());
         }
+
         let client = if body.is_empty() { &self.requests } else { &self.uploads };
         let sent =
             client.request(head.method, head.uri.to_string()).headers(head.headers).body(body).send().await;
@@ -138,6 +139,8 @@ impl HttpService for Transport {
             failed(Failure::Connection(failure::cause(&error)), !(is_listing && error.is_timeout()))
         };
         let (mut head, body) = http::Response::<reqwest::Body>::from(sent.map_err(broken)?).into_parts();
+
+        // A download is streamed to the caller.
         if is_download && head.status.is_success() {
             if !head.headers.contains_key(CONTENT_LENGTH) {
                 // A proxy has dropped the length, which the library requires. Without an entity tag, it does
@@ -147,11 +150,14 @@ impl HttpService for Transport {
             }
             return Ok(HttpResponse::from_parts(head, HttpResponseBody::new(body.map_err(broken))));
         }
+
+        // Any other response is a small document, which is read whole and checked before the library sees it.
         let body = Limited::new(body, DOCUMENT_BYTES_MAX)
             .collect()
             .await
             .map_err(|error| failed(Failure::Connection(failure::cause(&*error)), true))?;
         let mut body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
+
         // S3 sends the status before it assembles the parts of an upload, and reports a failure in the body.
         if !head.status.is_success() || element(&body, "Error").is_some() {
             let is_temporary = matches!(head.status.as_u16(), 408 | 429 | 500 | 502..=504)
@@ -160,17 +166,23 @@ impl HttpService for Transport {
                 head.headers.get("x-amz-bucket-region").and_then(|it| it.to_str().ok()).map(str::to_owned);
             return Err(failed(Failure::Rejected { status: head.status, region, body }, is_temporary));
         }
+
         if is_listing {
             // The library takes any document for an empty listing, from which an empty cluster could start.
-            let is_cut_off = element(&body, "IsTruncated") == Some("true")
-                && element(&body, "NextContinuationToken").is_none_or(str::is_empty);
-            if !body.contains("<ListBucketResult") || is_cut_off {
+            if !is_valid_listing(&body) {
                 return Err(failed(Failure::NotS3, false));
             }
             body = without_foreign_entries(&body);
         }
         Ok(HttpResponse::from_parts(head, body.into()))
     }
+}
+
+/// Returns whether a document is a page of a listing, and says how to continue if it is not the last one.
+fn is_valid_listing(body: &str) -> bool {
+    let is_cut_off = element(body, "IsTruncated") == Some("true")
+        && element(body, "NextContinuationToken").is_none_or(str::is_empty);
+    body.contains("<ListBucketResult") && !is_cut_off
 }
 
 /// Wraps a failure. Every request is safe to repeat, so the library may retry any that failed temporarily.
