@@ -13,6 +13,7 @@ mod load;
 pub(super) mod prefix;
 mod prefix_rules;
 mod read;
+mod reload;
 mod service;
 mod tree;
 
@@ -27,6 +28,7 @@ pub(super) use leases::{ElectArgs, HolderArgs, LeaseCommand, LockArgs};
 pub(super) use load::{BenchArgs, FailoverArgs, LoadArgs};
 pub(super) use prefix_rules::PrefixCommand;
 pub(super) use read::WARNINGS;
+pub(super) use reload::RELOAD_SIGNALS;
 pub(super) use service::{ExecArgs, RegisterArgs, ServiceArgs};
 pub(super) use tree::{
     ApplyArgs, DiffArgs, ExportArgs, FileFormat, Hazard, HistoryArgs, ImportArgs, LsArgs, SourceArgs,

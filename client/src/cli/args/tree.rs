@@ -1,7 +1,7 @@
 //! Arguments of `ls`, `history`, `diff`, `undo`, `export`, `apply`, `import`, `sync` and `wait`.
 
 use super::duration::duration;
-use crate::cli::reload;
+use super::reload;
 use balsa_wire::revisions::Revisions;
 use balsa_wire::time::Moment;
 use balsa_wire::zone::TypedMoment;

@@ -1,0 +1,29 @@
+//! Parsers for the reload flags of `balsa sync`.
+
+use reqwest::Url;
+use rustix::process::Signal;
+
+/// The signals that programs use for a reload. Their default action is to terminate the process.
+pub(in crate::cli) const RELOAD_SIGNALS: [(&str, Signal); 3] =
+    [("HUP", Signal::HUP), ("USR1", Signal::USR1), ("USR2", Signal::USR2)];
+/// The signals that ask a program to exit, so that its supervisor restarts it.
+const STOP_SIGNALS: [(&str, Signal); 3] =
+    [("INT", Signal::INT), ("QUIT", Signal::QUIT), ("TERM", Signal::TERM)];
+
+/// Parses a signal's name as `kill` accepts it, such as `HUP`, `-hup` or `SIGHUP`, or its number.
+pub(super) fn parse_signal(text: &str) -> Result<Signal, String> {
+    let text = text.trim().trim_start_matches('-').to_ascii_uppercase();
+    let is_meant = |(name, signal): &(&str, Signal)| {
+        *name == text.trim_start_matches("SIG") || text.parse() == Ok(signal.as_raw())
+    };
+    let found = RELOAD_SIGNALS.into_iter().chain(STOP_SIGNALS).find(is_meant);
+    found.map(|(_, signal)| signal).ok_or_else(|| "use HUP, USR1, USR2, INT, QUIT or TERM".to_owned())
+}
+
+pub(super) fn parse_url(text: &str) -> Result<Url, String> {
+    let lacks_host =
+        text.starts_with('/') || text.split('/').next().is_some_and(|port| port.parse::<u16>().is_ok());
+    let text = if text.contains("://") { text.to_owned() } else { format!("http://{}", text.trim()) };
+    let url = Url::parse(&text).ok().filter(|url| url.scheme() == "http" && !lacks_host);
+    url.ok_or_else(|| "use a URL such as http://127.0.0.1:9090/-/reload".to_owned())
+}

@@ -1,0 +1,228 @@
+//! `balsa whoami`, `balsa role` and `balsa token`.
+
+use crate::cli::args::{RoleCommand, TokenCommand, prefix};
+use crate::cli::error::CliError;
+use crate::cli::output::{Output, hints};
+use crate::{Client, RolesVersion, WriteError};
+use balsa_wire::access::{PutRole, Right, RoleState, Roles, Rule};
+use balsa_wire::duration::format_ms;
+use balsa_wire::problem::Code;
+use std::time::Instant;
+
+/// The built-in role that every caller has, even without a token.
+const ANONYMOUS: &str = "anonymous";
+
+pub(super) async fn whoami(client: &Client, output: &Output) -> Result<(), CliError> {
+    let whoami = client.whoami().await?;
+    output.print_response(&whoami, || {
+        let can = if whoami.admin { "administrator".to_owned() } else { rules(&whoami.allow) };
+        let left = whoami.remaining_ms.map_or_else(String::new, |ms| format!("\tfor {}", roughly(ms)));
+        format!("{}\t{can}{left}", whoami.name)
+    });
+    Ok(())
+}
+
+/// Runs a role command. An edit starts again if another administrator has changed a role since the edit read
+/// it.
+pub(super) async fn role(client: &Client, output: &Output, command: RoleCommand) -> Result<(), CliError> {
+    let started = Instant::now();
+    loop {
+        match try_role(client, output, command.clone()).await {
+            Err(CliError::Write(WriteError::NotApplied(cause)))
+                if cause.code() == Some(Code::PreconditionFailed) && started.elapsed() < client.timeout() => {
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn try_role(client: &Client, output: &Output, command: RoleCommand) -> Result<(), CliError> {
+    match command {
+        RoleCommand::List => {
+            let roles = client.roles().await?;
+            output
+                .print_response(&roles, || roles.roles.iter().map(role_line).collect::<Vec<_>>().join("\n"));
+        }
+        RoleCommand::Put { name, allow, member } => {
+            let (Roles { roles }, version) = client.roles_with_version().await?;
+            let known = roles.iter().find(|role| role.role == name);
+            let mut wanted = PutRole { allow, members: member };
+            if let Some(known) = known {
+                if wanted.allow.is_empty() {
+                    wanted.allow.clone_from(&known.allow);
+                }
+                if wanted.members.is_empty() {
+                    wanted.members.clone_from(&known.members);
+                }
+            }
+            let enables = name == ANONYMOUS && !allows_everything(&wanted.allow);
+            let warning = if enables { earlier_credentials(client, &roles).await? } else { None };
+            put_role(client, output, &name, &wanted, &version).await?;
+            if wanted.allow.iter().any(|rule| prefix::hazard(&rule.prefix).is_some()) {
+                how_to_restore(output, &name, known, &wanted);
+            }
+            let before = known.iter().flat_map(|known| &known.members);
+            let removed: Vec<&str> =
+                before.filter(|it| !wanted.members.contains(it)).map(String::as_str).collect();
+            if !removed.is_empty() {
+                output.note(&format!(
+                    "--member replaces all members, so {} lost the role `{name}`; `balsa role add-member` keeps the others",
+                    removed.join(", ")
+                ));
+            }
+            warning.iter().for_each(|warning| output.note(warning));
+        }
+        RoleCommand::AddMember { name, members } => {
+            let (mut role, version) = existing_role(client, &name).await?;
+            for member in members {
+                if !role.members.contains(&member) {
+                    role.members.push(member);
+                }
+            }
+            put_role(client, output, &name, &role, &version).await?;
+        }
+        RoleCommand::RemoveMember { name, members } => {
+            let (mut role, version) = existing_role(client, &name).await?;
+            if let Some(absent) = members.iter().find(|member| !role.members.contains(member)) {
+                return Err(CliError::Failed(format!(
+                    "`{absent}` is not a member of the role `{name}`; `balsa role list` shows its members"
+                )));
+            }
+            role.members.retain(|member| !members.contains(member));
+            put_role(client, output, &name, &role, &version).await?;
+        }
+        RoleCommand::Delete { name } => {
+            let mut warning = None;
+            if name == ANONYMOUS {
+                warning = earlier_credentials(client, &client.roles().await?.roles).await?;
+            }
+            let response = client.delete_role(&name).await?;
+            output.print_response(&response, || {
+                if response.deleted { "deleted" } else { "was absent" }.to_owned()
+            });
+            warning.iter().for_each(|warning| output.note(warning));
+        }
+    }
+    Ok(())
+}
+
+/// Prints the command that takes back the permissions that a `role put` has changed.
+fn how_to_restore(output: &Output, name: &str, old: Option<&RoleState>, new: &PutRole) {
+    let role = hints::quoted(name);
+    let command = match old {
+        Some(old) if old.allow == new.allow => return,
+        Some(old) if !old.allow.is_empty() => {
+            let flag = |rule| format!(" --allow={}", hints::quoted(&rules(std::slice::from_ref(rule))));
+            format!("role put {role}{}", old.allow.iter().map(flag).collect::<String>())
+        }
+        _ => format!("role delete {role}"),
+    };
+    hints::suggest(output, "to take these permissions back", &command);
+}
+
+async fn existing_role(client: &Client, name: &str) -> Result<(PutRole, RolesVersion), CliError> {
+    let (Roles { roles }, version) = client.roles_with_version().await?;
+    let known = roles.into_iter().find(|role| role.role == name);
+    let absent = || CliError::Failed(format!("there is no role `{name}`; `balsa role put` creates it"));
+    known.map(|RoleState { allow, members, .. }| (PutRole { allow, members }, version)).ok_or_else(absent)
+}
+
+async fn put_role(
+    client: &Client,
+    output: &Output,
+    name: &str,
+    role: &PutRole,
+    version: &RolesVersion,
+) -> Result<(), CliError> {
+    let role = client.put_role_if(name, role, version).await?;
+    output.print_response(&role, || role_line(&role));
+    Ok(())
+}
+
+fn allows_everything(rules: &[Rule]) -> bool {
+    rules.iter().any(|rule| rule.can.contains(&Right::Admin))
+}
+
+/// Returns a warning about existing tokens and role members, to show once authentication is enabled. Returns
+/// `None` if authentication is already enabled, or if there are no tokens and no role members. Call this
+/// before changing the role, which may take away the caller's permission to list tokens.
+async fn earlier_credentials(client: &Client, roles: &[RoleState]) -> Result<Option<String>, CliError> {
+    if !roles.iter().any(|role| role.role == ANONYMOUS && allows_everything(&role.allow)) {
+        return Ok(None);
+    }
+    let tokens = client.tokens().await?.tokens.len();
+    let roles = roles.iter().filter(|role| !role.members.is_empty()).count();
+    Ok((tokens + roles > 0).then(|| {
+        format!(
+            "authentication is now enabled, but tokens ({tokens}) and roles ({roles}) that anybody could create before stay \
+             valid; review them with `balsa token list` and `balsa role list`"
+        )
+    }))
+}
+
+pub(super) async fn token(client: &Client, output: &Output, command: TokenCommand) -> Result<(), CliError> {
+    match command {
+        TokenCommand::List => {
+            let tokens = client.tokens().await?;
+            output.print_response(&tokens, || {
+                let lines = tokens.tokens.iter().map(|token| {
+                    let left = match token.remaining_ms {
+                        None => "until revoked".to_owned(),
+                        Some(0) => "ended".to_owned(),
+                        Some(ms) => roughly(ms),
+                    };
+                    format!("{}\t{}\t{left}", token.id, token.name)
+                });
+                lines.collect::<Vec<_>>().join("\n")
+            });
+        }
+        TokenCommand::New { name, ttl } => {
+            let made = client.new_token(&name, ttl).await?;
+            output.print_response(&made, || made.token.clone());
+            output.note(&format!("this is the only time that token {} is shown", made.id));
+            if client.principals().await.is_ok_and(|all| all.iter().any(|one| one.name == name && one.shared))
+            {
+                output.note(
+                    "warning: an etcd user has this name, so the token has that user's roles and leases",
+                );
+            }
+        }
+        TokenCommand::Delete { id, name } => {
+            let revoked = match (id, name) {
+                (Some(id), _) => client.revoke_token(&id).await?,
+                (None, name) => client.revoke_tokens_of(&name.unwrap_or_default()).await?,
+            };
+            output.print_response(&revoked, || format!("revoked {}", revoked.revoked));
+            if revoked.revoked == 0 {
+                return Err(CliError::Failed("there was no such token; `balsa token list` shows the IDs, and --name NAME revokes all tokens of a principal".to_owned()));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn role_line(role: &RoleState) -> String {
+    format!("{}\t{}\t{}", role.role, rules(&role.allow), role.members.join(","))
+}
+
+/// Formats a duration, rounded down to the largest unit that gives a count of at least two.
+fn roughly(ms: u64) -> String {
+    let unit = [3_600_000, 60_000, 1_000].into_iter().find(|unit| ms >= 2 * unit).unwrap_or(1);
+    format_ms(ms / unit * unit)
+}
+
+/// Formats permission rules in the syntax of `--allow`.
+pub(super) fn rules(rules: &[Rule]) -> String {
+    let right = |right: &Right| match right {
+        Right::Read => "read",
+        Right::Write => "write",
+        Right::Lock => "lock",
+        Right::Admin => "admin",
+    };
+    let rule =
+        |rule: &Rule| format!("{}={}", rule.prefix, rule.can.iter().map(right).collect::<Vec<_>>().join(","));
+    match rules {
+        [] => "nothing".to_owned(),
+        rules => rules.iter().map(rule).collect::<Vec<_>>().join(" "),
+    }
+}

@@ -1,0 +1,140 @@
+//! `balsa diff`: compares keys with other keys, an earlier revision, a file or another cluster.
+
+use crate::Client;
+use crate::cli::args::DiffArgs;
+use crate::cli::args::prefix::DELIMITER;
+use crate::cli::connection::context;
+use crate::cli::error::CliError;
+use crate::cli::files::difference;
+use crate::cli::files::exclude::Exclusions;
+use crate::cli::files::plan::Plan;
+use crate::cli::files::source::Mode;
+use crate::cli::output::Output;
+use crate::cli::requests::keys::{self, Items};
+use crate::cli::requests::{batch, identity, revisions};
+use std::collections::BTreeSet;
+
+/// The exit code if there are differences.
+const DIFFERENT: u8 = 1;
+
+/// Prints the differences, and returns the exit code.
+pub(super) async fn run(client: &Client, output: &Output, args: DiffArgs) -> Result<u8, CliError> {
+    let differ = match (&args.file[..], &args.against) {
+        ([_, ..], _) => with_files(client, output, &args).await,
+        (_, Some(other)) => with_cluster(client, output, other, &args).await,
+        _ => with_keys(client, output, &args).await,
+    };
+    match differ {
+        Ok(differ) => Ok(if differ { DIFFERENT } else { 0 }),
+        Err(error @ CliError::Usage(_)) => Err(error),
+        // Exit code 1 means that there are differences, so no error may use it.
+        Err(error) => Err(CliError::Indeterminate(Box::new(error))),
+    }
+}
+
+/// Prints the changes that `balsa apply` would make.
+async fn with_files(client: &Client, output: &Output, args: &DiffArgs) -> Result<bool, CliError> {
+    let mode = Mode { hide_values: args.hide_values, ..Mode::APPLY };
+    let plan = Plan::read(client, output, &args.a, &args.file, &args.source, mode).await?;
+    plan.warn_about_hazards(output);
+    if let Err(error) = plan.excluded.check(&plan.changes) {
+        output.note(&format!("warning: `balsa apply` would fail: {}", output.escaped(&error.to_string())));
+    }
+    if plan.changes.is_empty() {
+        return Ok(false);
+    }
+
+    difference::print_changes(output, &plan.changes, &plan.excluded, args.hide_values || plan.lacks_input());
+    output.note(&format!(
+        "to apply only while the stored keys are unchanged (edits of the file are not detected), add --if-revision {}",
+        plan.revision
+    ));
+    Ok(true)
+}
+
+/// Prints the changes that would make the keys equal to those of another cluster.
+async fn with_cluster(
+    client: &Client,
+    output: &Output,
+    other: &str,
+    args: &DiffArgs,
+) -> Result<bool, CliError> {
+    let other = context::connect(other, client.timeout())?;
+    if let Some(mismatch) = identity::mismatch(&other).await {
+        return Err(CliError::Usage(format!("--against: {mismatch}")));
+    }
+    let (own_id, other_id) = (client.status().await?.cluster, other.status().await?.cluster);
+    let other_name = args.b.as_deref().unwrap_or(&args.a);
+    if own_id == other_id && other_name == args.a && args.revision.is_none() {
+        return Err(CliError::Usage(
+            "both sides are the same cluster; check --context and BALSA_ENDPOINTS".to_owned(),
+        ));
+    }
+    let [mut own, mut theirs] = read_sides([client, &other], output, args).await?;
+    let leased = own.iter().chain(&theirs).filter(|(_, item)| item.lease.is_some());
+    let leased: BTreeSet<String> = leased.map(|(name, _)| name.clone()).collect();
+    output.warn_about(leased.iter(), "not compared, because of a TTL or lease");
+    for side in [&mut own, &mut theirs] {
+        let compared = std::mem::take(side).into_iter().filter(|(name, _)| !leased.contains(name));
+        *side = compared.map(|(name, item)| (format!("{}{name}", args.a), item)).collect();
+    }
+
+    let changes = batch::changes(own, theirs);
+    difference::print_changes(output, &changes, &exclusions(args)?, args.hide_values);
+    Ok(!changes.is_empty())
+}
+
+async fn with_keys(client: &Client, output: &Output, args: &DiffArgs) -> Result<bool, CliError> {
+    let [old, new] = read_sides([client, client], output, args).await?;
+    let other = args.b.as_deref().unwrap_or(&args.a);
+    let excluded = exclusions(args)?;
+
+    let mut differ = false;
+    for key in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+        let sides = [old.get(key), new.get(key)];
+        if matches!(sides, [Some(one), Some(two)] if keys::is_same(one, two)) {
+            continue;
+        }
+        differ = true;
+        let hide_values = args.hide_values || excluded.hides(&format!("{}{key}", args.a), sides);
+        if !output.line(&difference::describe(output, &format!("{other}{key}"), sides, hide_values)) {
+            break;
+        }
+    }
+    Ok(differ)
+}
+
+/// Returns the exclusions below the prefix A. A pattern that repeats the prefix B applies there too.
+fn exclusions(args: &DiffArgs) -> Result<Exclusions, CliError> {
+    let typed = &args.source.exclude;
+    let below_b = typed.iter().filter_map(|pattern| pattern.strip_prefix(args.b.as_deref()?));
+    let below_a = below_b.map(|name| format!("{}{name}", args.a));
+    Exclusions::new(&args.a, &Vec::from_iter(below_a.chain(typed.iter().cloned())))
+}
+
+async fn read_sides(clients: [&Client; 2], output: &Output, args: &DiffArgs) -> Result<[Items; 2], CliError> {
+    let other = args.b.as_deref().unwrap_or(&args.a);
+    if args.a.ends_with(DELIMITER) != other.ends_with(DELIMITER) {
+        return Err(CliError::Usage("a key and a folder cannot be compared".to_owned()));
+    }
+    let at = revisions::resolve_if_given(clients[0], output, args.revision, &args.a).await?;
+    let mut sides = [read_side(clients[0], &args.a, at).await?, read_side(clients[1], other, None).await?];
+    if sides.iter().all(Items::is_empty) {
+        output.note("warning: neither side has such a key; the name of a folder ends with a slash");
+    }
+    for prefix in [&args.a, other] {
+        let excluded = Exclusions::new(prefix, &args.source.exclude)?;
+        sides.iter_mut().for_each(|side| side.retain(|name, _| !excluded.covers_name(name)));
+    }
+    Ok(sides)
+}
+
+/// Reads a single key, or all keys in a folder. The map's keys are relative to `name`.
+async fn read_side(client: &Client, name: &str, revision: Option<u64>) -> Result<Items, CliError> {
+    if !name.ends_with(DELIMITER) {
+        let request = revision.into_iter().fold(client.get(name), |get, at| get.at_revision(at));
+        return Ok(request.await?.into_iter().map(|item| (String::new(), item)).collect());
+    }
+    let (items, _) = keys::read(client, name, revision).await?;
+    Ok(items.into_iter().map(|(key, item)| (key[name.len()..].to_owned(), item)).collect())
+}

@@ -1,0 +1,152 @@
+//! `balsa export`: keys in human-readable files, relative to their prefix.
+//!
+//! Invariant: importing an unchanged export changes no value, even if the format is lossy.
+
+use super::restore;
+use crate::Client;
+use crate::atomic_file::{AtomicFile, is_stdout};
+use crate::cli::args::{ExportArgs, FileFormat};
+use crate::cli::error::CliError;
+use crate::cli::files::formats;
+use crate::cli::output::Output;
+use crate::cli::process::signals::Signals;
+use crate::cli::requests::keys::{self, Items, matching, relative};
+use crate::cli::requests::revisions;
+use balsa_wire::kv::Item;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::Stdio;
+use tokio::io::AsyncReadExt as _;
+
+pub(super) async fn export(client: &Client, output: &Output, args: ExportArgs) -> Result<(), CliError> {
+    let at = revisions::resolve_if_given(client, output, args.revision, &args.prefix).await?;
+    save(output, keys::read(client, &args.prefix, at).await?.0, args)
+}
+
+/// Exports keys from a backup. Only `balsa-node` knows its format.
+pub(super) async fn export_backup(output: &Output, args: ExportArgs) -> Result<(), CliError> {
+    let binary = restore::node_binary();
+    let failed = |error: &dyn std::fmt::Display| {
+        CliError::Failed(format!("cannot read the backup with {}: {error}", binary.display()))
+    };
+    let mut signals = Signals::for_shutdown()?;
+    // The container image has no directory for temporary files, and must be able to export a member's
+    // set-aside data.
+    let data_directory = args.from.as_ref().map(Path::new).filter(|from| from.join("identity.json").exists());
+    let scratch = data_directory
+        .map_or_else(tempfile::tempdir, tempfile::tempdir_in)
+        .map_err(|error| failed(&error))?;
+    let mut command = tokio::process::Command::new(&binary);
+    command.args(["export", "--scratch"]).arg(scratch.path());
+    command
+        .args(args.revision.map(|at| format!("--at={at}")))
+        .args(args.cluster.iter().flat_map(|id| ["--cluster", id]));
+    command.envs(args.backup_key.iter().map(|file| ("BALSA_BACKUP_KEY", file)));
+    // In its own process group, the child outlives a signal that kills this process, and deletes the
+    // decrypted copy.
+    command.arg("--").args(&args.from).arg(&args.prefix).stdout(Stdio::piped()).process_group(0);
+    let mut child = command.spawn().map_err(|error| {
+        failed(&format!("cannot run it ({error}); install it next to balsa or on the PATH"))
+    })?;
+    let (mut stdout, mut printed) = (child.stdout.take().ok_or_else(|| failed(&"no output"))?, Vec::new());
+    tokio::select! {
+        read = stdout.read_to_end(&mut printed) => read.map_err(|error| failed(&error))?,
+        _ = signals.recv() => {
+            // Returning deletes the decrypted copy, once nothing adds to it.
+            child.kill().await.map_err(|error| failed(&error))?;
+            return Err(failed(&"interrupted"));
+        }
+    };
+    if !child.wait().await.map_err(|error| failed(&error))?.success() {
+        return Err(CliError::Failed("nothing was exported".to_owned()));
+    }
+    let items = serde_json::Deserializer::from_slice(&printed).into_iter::<Item>();
+    let found: Result<_, _> = items.map(|item| item.map(|item| (item.key.clone(), item))).collect();
+    save(output, found.map_err(|error| failed(&error))?, args)
+}
+
+fn save(output: &Output, found: Items, args: ExportArgs) -> Result<(), CliError> {
+    let mut found = relative(found, &args.prefix);
+    found.retain(|item| !args.skip_leased || item.lease.is_none());
+    let text = formats::write(&found, args.format, args.nested)
+        .map_err(|error| CliError::Failed(format!("{error:#}")))?;
+    let file = args.file.as_ref().filter(|file| !is_stdout(file));
+    if found.is_empty() {
+        let kind = if args.skip_leased { "key without a lease" } else { "key" };
+        let nothing = format!("no {kind} starts with `{}`", output.escaped(&args.prefix));
+        if let Some(file) = file
+            && !args.allow_empty
+            && file.metadata().is_ok_and(|old| old.is_file() && old.len() > text.len() as u64)
+        {
+            return Err(CliError::Failed(format!(
+                "{nothing}, so {} was left unchanged; --allow-empty empties it",
+                file.display()
+            )));
+        }
+        output.note(&nothing);
+    }
+    warn_about_export(output, &found, &args);
+    let Some(file) = file else {
+        output.bytes(output.multiline(&text).as_bytes());
+        return Ok(());
+    };
+    replace(output, file, text.as_bytes(), None)?;
+    output.note(&format!("exported {} keys to {}", found.len(), file.display()));
+    if args.format == FileFormat::Json
+        && formats::by_name(file).is_some_and(|named| named != FileFormat::Json)
+    {
+        output.note("warning: the file contains JSON, despite its name; choose another format with --format");
+    }
+    Ok(())
+}
+
+fn warn_about_export(output: &Output, found: &[Item], args: &ExportArgs) {
+    for (problem, keys) in formats::losses(found, args.format) {
+        output.warn_about(keys.iter(), problem);
+    }
+    output.warn_about(
+        matching(found, |item| item.lease.is_some()),
+        "importing this file makes leased keys permanent; --skip-leased leaves them out",
+    );
+    output.warn_about(
+        matching(found, |item| args.nested && formats::is_split(item, args.format)),
+        "`import --flatten` would split this into other keys",
+    );
+    warn_about_other_folders(output, &args.prefix, found);
+}
+
+/// Warns if a prefix such as `app` has matched both `app/x` and `apple/y`.
+fn warn_about_other_folders(output: &Output, prefix: &str, found: &[Item]) {
+    if !prefix.is_empty() && !prefix.ends_with('/') && found.iter().any(|item| item.key.starts_with('/')) {
+        let others: Vec<_> =
+            matching(found, |item| !item.key.starts_with('/')).map(|key| format!("{prefix}{key}")).collect();
+        output.warn_about(others.iter(), "included because the prefix does not end with a slash");
+    }
+}
+
+/// Replaces a file atomically. Without a `mode`, it keeps its permissions.
+pub(super) fn replace(
+    output: &Output,
+    file: &Path,
+    contents: &[u8],
+    mode: Option<u32>,
+) -> Result<(), CliError> {
+    let created = mode.map_or_else(|| AtomicFile::create(file), |mode| AtomicFile::create_exact(file, mode));
+    let written = created.and_then(|mut out| {
+        out.write_all(contents)?;
+        let lost = out.lost().join(" and ");
+        out.finish()?;
+        if !lost.is_empty() {
+            output.note(&format!(
+                "warning: {} has lost {lost}; check that its readers still get it",
+                file.display()
+            ));
+        }
+        Ok(())
+    });
+    written.map_err(|error| {
+        let is_mounted = error.kind() == std::io::ErrorKind::ResourceBusy;
+        let hint = if is_mounted { "; in a container, mount its directory instead of the file" } else { "" };
+        CliError::Failed(format!("cannot write {}: {error}{hint}", file.display()))
+    })
+}

@@ -1,0 +1,206 @@
+//! `balsa history` of one key.
+
+use super::watch::line;
+use crate::cli::args::prefix::DELIMITER;
+use crate::cli::args::{Format, HistoryArgs};
+use crate::cli::error::CliError;
+use crate::cli::files::difference::difference;
+use crate::cli::output::Output;
+use crate::cli::requests::{permitted, revisions};
+use crate::{Client, WatchError, WatchEvent};
+use balsa_wire::access::Right;
+use balsa_wire::duration::spoken;
+use balsa_wire::history::RevisionSummary;
+use balsa_wire::kv::Item;
+use balsa_wire::recent::SamplesAnswer;
+use balsa_wire::time::{self, Moment};
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::{Duration, SystemTime};
+
+/// Calls `add` for each change to `key` since revision `from`, oldest first and with the previous value.
+/// Returns `true` if part of that history was compacted.
+async fn changes(
+    client: &Client,
+    key: &str,
+    mut from: u64,
+    mut add: impl FnMut(WatchEvent),
+) -> Result<bool, CliError> {
+    let newest = client.range().start(key).end(format!("{key}\0")).keys_only().page().await?;
+    let newest = newest.map_or(0, |page| page.revision);
+    let mut is_cut = false;
+    'again: loop {
+        if newest < from {
+            return Ok(is_cut);
+        }
+        let mut watch = client.watch_key(key).from(from).until(newest).prev();
+        loop {
+            match watch.next().await {
+                Ok(WatchEvent::Progress { revision }) if revision >= newest => return Ok(is_cut),
+                Ok(WatchEvent::Progress { .. }) => {}
+                Ok(event) => add(event),
+                Err(WatchError::Compacted { oldest_revision }) if from <= oldest_revision => {
+                    (from, is_cut) = (oldest_revision + 1, true);
+                    continue 'again;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
+
+/// Estimates the age of a revision without a stored time from the node's recent samples, as in `6 min ago`.
+/// Returns `-` if the age is unknown.
+fn ago(samples: Option<&SamplesAnswer>, revision: u64) -> String {
+    let when = samples.and_then(|samples| {
+        let at = samples.revision.partition_point(|reached| *reached < revision);
+        let at_ms = samples.at_ms.get(at).copied().unwrap_or(samples.now_ms);
+        // A revision has no known age if it is older than the node's first sample of a revision and its time.
+        (at > 0).then(|| samples.now_ms.saturating_sub(at_ms))
+    });
+    when.map_or_else(|| "-".to_owned(), |ms| format!("{} ago", spoken(ms)))
+}
+
+/// Returns the times and authors of `revisions` of a key. A node older than 0.3 has none.
+async fn stamps(
+    client: &Client,
+    key: &str,
+    since: Option<Moment>,
+    revisions: &BTreeSet<u64>,
+) -> Result<BTreeMap<u64, RevisionSummary>, CliError> {
+    let (mut history, mut all) = (client.history_of_key(key), BTreeMap::new());
+    if let Some(since) = since {
+        history = history.since(&since.to_string());
+    }
+    loop {
+        match history.page().await {
+            Ok(Some(page)) => {
+                let wanted =
+                    page.revisions.into_iter().filter(|summary| revisions.contains(&summary.revision));
+                all.extend(wanted.map(|summary| (summary.revision, summary)));
+                if page.next.is_some_and(|next| revisions.first().is_none_or(|oldest| next < *oldest)) {
+                    return Ok(all);
+                }
+            }
+            Ok(None) => return Ok(all),
+            Err(error)
+                if since.is_none() && error.cause.problem().is_some_and(|problem| problem.status == 404) =>
+            {
+                return Ok(all);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Returns the revision of a key's first change since a moment, or `u64::MAX` if there is none.
+async fn first_change_since(client: &Client, key: &str, since: Moment) -> Result<u64, CliError> {
+    let (mut history, mut first) = (client.history_of_key(key).since(&since.to_string()), u64::MAX);
+    while let Some(page) = history.page().await? {
+        first = page.revisions.last().map_or(first, |summary| summary.revision);
+    }
+    Ok(first)
+}
+
+/// Formats the column with a change's time and author. In a pipe it starts with the age, which scripts may
+/// expect.
+fn when_and_who(output: &Output, stamp: &RevisionSummary) -> Option<String> {
+    let (time_ms, author) = (stamp.time_ms?, output.escaped(stamp.author.as_ref()?));
+    let age = (SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms)).elapsed().unwrap_or_default();
+    let age = spoken(age.as_secs() * 1_000);
+    Some(match &*author {
+        _ if output.is_terminal() => format!("{} by {author}", time::format_exactly(time_ms)),
+        "anonymous" => format!("{age} ago"),
+        _ => format!("{age} ago by {author}"),
+    })
+}
+
+/// A watch event with its time and author, for JSON output.
+#[derive(Serialize)]
+struct Stamped<'a, E> {
+    #[serde(flatten)]
+    event: E,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    author: Option<&'a str>,
+}
+
+pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs) -> Result<(), CliError> {
+    let Some(key) = &args.key else {
+        let list = async |prefix: &str| revisions::list(client, output, prefix, &args).await;
+        return permitted::list(
+            client,
+            output,
+            args.prefix.as_deref().unwrap_or_default(),
+            &[Right::Read],
+            list,
+        )
+        .await;
+    };
+    let (mut all, mut begins, limit) = (VecDeque::new(), None, args.limit.unwrap_or(usize::MAX));
+    let first = match args.since {
+        Some(since) => first_change_since(client, key, since).await?,
+        None => 0,
+    };
+    let is_cut = changes(client, key, 1, |event| {
+        begins.get_or_insert(matches!(&event, WatchEvent::Put { item, .. } if item.version == 1));
+        if event.revision() >= first && (!args.deletes || matches!(event, WatchEvent::Delete { .. })) {
+            all.push_front(event);
+            all.truncate(limit.saturating_add(1));
+        }
+    })
+    .await?;
+    let Some(begins) = begins else {
+        if key.ends_with(DELIMITER) {
+            return revisions::list(client, output, key, &args).await;
+        }
+        let why = if is_cut { "any changes to it have been compacted" } else { "it was never set" };
+        return Err(CliError::Failed(format!("there is no history of `{}`: {why}", output.escaped(key))));
+    };
+    let stamps = stamps(client, key, args.since, &all.iter().map(WatchEvent::revision).collect()).await?;
+    let samples = client.read::<SamplesAnswer>("/v1/samples".to_owned()).await.ok();
+    for event in all.iter().take(limit) {
+        let stamp = stamps.get(&event.revision());
+        if args.since.is_some() && stamp.is_none() {
+            return Ok(());
+        }
+        let text = match output.format() {
+            Format::Json => {
+                let (time_ms, author) =
+                    stamp.map_or((None, None), |stamp| (stamp.time_ms, stamp.author.as_deref()));
+                output.render(&Stamped { event: line(event), time_ms, author }, String::new)
+            }
+            Format::Text => {
+                let what = match event {
+                    WatchEvent::Put { item, prev: None } => format!("created\t{}", output.value(item)),
+                    WatchEvent::Put { item, .. } => format!("put\t{}", output.value(item)),
+                    _ => "deleted\t".to_owned(),
+                };
+                let when = stamp
+                    .and_then(|stamp| when_and_who(output, stamp))
+                    .unwrap_or_else(|| ago(samples.as_ref(), event.revision()));
+                let mut text = format!("{}\t{when}\t{what}", event.revision());
+                if args.diff {
+                    text += &difference(output, before_and_after(event));
+                }
+                text
+            }
+        };
+        if !output.line(text.trim_end()) {
+            return Ok(());
+        }
+    }
+    if is_cut && !begins && args.since.is_none() && args.limit.is_none_or(|limit| limit >= all.len()) {
+        output.note("earlier changes were compacted");
+    }
+    Ok(())
+}
+
+fn before_and_after(event: &WatchEvent) -> [Option<&Item>; 2] {
+    match event {
+        WatchEvent::Put { item, prev } => [prev.as_ref(), Some(item)],
+        WatchEvent::Delete { prev, .. } => [prev.as_ref(), None],
+        WatchEvent::Progress { .. } => [None, None],
+    }
+}

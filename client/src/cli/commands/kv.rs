@@ -1,0 +1,193 @@
+//! `balsa get`, `balsa put` and `balsa delete`.
+
+use super::lock;
+use crate::Client;
+use crate::cli::args::{Condition, DeleteArgs, Format, GetArgs, PutArgs};
+use crate::cli::error::CliError;
+use crate::cli::files::{input, value};
+use crate::cli::output::Output;
+use crate::cli::requests::{permitted, revisions};
+use balsa_wire::access::Right;
+use balsa_wire::kv::{Item, PutAnswer};
+use std::time::Duration;
+
+/// The timeout of the optional read that checks a put for likely mistakes.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) async fn get(client: &Client, output: &Output, args: GetArgs) -> Result<(), CliError> {
+    // A revision from one prefix's kept history says nothing about the times of another, so use their common
+    // prefix.
+    let first = args.keys.first().map_or("", String::as_str);
+    let ends = first.match_indices('/').map(|(at, _)| at + 1).chain([first.len()]);
+    let common =
+        ends.map(|end| &first[..end]).rfind(|start| args.keys.iter().all(|key| key.starts_with(start)));
+    let at = revisions::resolve_if_given(client, output, args.revision, common.unwrap_or_default()).await?;
+    for key in &args.keys {
+        get_one(client, output, key, at, &args).await?;
+    }
+    Ok(())
+}
+
+async fn get_one(
+    client: &Client,
+    output: &Output,
+    key: &str,
+    at: Option<u64>,
+    args: &GetArgs,
+) -> Result<(), CliError> {
+    let mut request = client.get(key);
+    if args.stale {
+        request = request.stale();
+    }
+    if let Some(revision) = at {
+        request = request.at_revision(revision);
+    }
+    let not_found = || CliError::NoKey { key: key.to_owned(), at };
+    if !(args.raw || args.text || args.line || args.exact) {
+        match (request.await?, &args.default) {
+            (Some(item), _) => {
+                output.item(&item);
+                if item.value_base64.is_some() && output.format() == Format::Text {
+                    output.note("the value is not text, so this is base64; --raw prints its bytes");
+                }
+            }
+            (None, Some(default)) => drop(output.line(default)),
+            (None, None) => return Err(not_found()),
+        }
+        return Ok(());
+    }
+    let found = match (request.raw().await?, &args.default) {
+        (Some(found), _) => found,
+        (None, Some(default)) => {
+            output.line(default);
+            return Ok(());
+        }
+        (None, None) => return Err(not_found()),
+    };
+    let is_json = found.content_type == "application/json";
+    match serde_json::from_slice::<String>(&found.bytes) {
+        Ok(string) if is_json && args.exact => output.bytes(string.as_bytes()),
+        Ok(string) if is_json && !args.raw => output.line(&output.multiline(&string)),
+        _ if args.line => {
+            let text = String::from_utf8_lossy(&found.bytes);
+            output.line(&output.multiline(text.trim_end_matches(['\n', '\r'])))
+        }
+        _ if args.text && output.is_terminal() => output.document(&String::from_utf8_lossy(&found.bytes)),
+        _ => output.bytes(&found.bytes),
+    };
+    Ok(())
+}
+
+pub(super) async fn put(client: &Client, output: &Output, mut args: PutArgs) -> Result<(), CliError> {
+    if args.plain {
+        args.content_type = Some("text/plain".to_owned());
+    }
+    let is_typed = args.content_type.is_some();
+    let given = args.value.unwrap_or_default();
+    let is_piped = given == "-" && args.file.is_none();
+    let bytes = match &args.file {
+        Some(file) if args.content_type.is_some() => input::bytes_in(file)?,
+        Some(file) => input::value_in(file)?,
+        None if is_piped => input::value()?,
+        None => given.clone().into_bytes(),
+    };
+    let is_json = |kind: &str| kind.split(';').next().is_some_and(|kind| kind.trim() == "application/json");
+    let (mut request, json) = match args.content_type {
+        Some(kind) if is_json(&kind) => (client.put(args.key, &value::only_json(bytes)?), None),
+        Some(kind) => (client.put_raw(args.key, &kind, bytes), None),
+        None if args.text => (client.put(args.key, &value::text(bytes, is_piped)?), None),
+        None => {
+            let advice = if is_piped {
+                "correct it, or store it as text with --text".to_owned()
+            } else {
+                format!("{}, or use --text", value::QUOTE_IT)
+            };
+            let json = value::json(bytes, &advice)?;
+            (client.put(args.key, &json), Some(json))
+        }
+    };
+    request = match args.condition.chosen() {
+        Some(Condition::Revision(revision)) => request.if_revision(revision),
+        Some(Condition::Absent) => request.if_absent(),
+        Some(Condition::Exists) => request.if_exists(),
+        None => request,
+    };
+    if let Some(ttl) = args.ttl {
+        request = request.ttl(ttl);
+    }
+    if args.keep_ttl {
+        request = request.keep_lease();
+    }
+    if let Some(lease) = args.lease {
+        request = request.lease(lease);
+    }
+    if args.prev {
+        request = request.prev();
+    }
+    if let Some(name) = &args.fence {
+        request = request.fence(lock::fence(name)?);
+    }
+    let done = request.await?;
+    output.written(&done);
+    if let Ok(Some(old)) = tokio::time::timeout(WARNING_TIMEOUT, replaced_item(client, &done)).await {
+        let is_string =
+            !is_typed && json.as_ref().is_none_or(|json| json.get().starts_with('"') && json.get() != given);
+        if is_string && old.content_type.is_some() {
+            output.note("warning: the key held plain text, and is now a JSON string, which etcd clients read with quotes; use --plain to avoid that");
+        }
+        if old.lease.is_some() && args.ttl.is_none() && args.lease.is_none() && !args.keep_ttl {
+            output.note(
+                "warning: the key had a lease or a TTL, and is now permanent; use --keep-ttl to avoid that",
+            );
+        }
+    }
+    if let Some(hint) = value::hint(&given, json.as_deref()) {
+        output.note(&hint);
+    }
+    Ok(())
+}
+
+/// Reads the item that a put has replaced, unless the audit log would record that read as denied.
+async fn replaced_item(client: &Client, put: &PutAnswer) -> Option<Item> {
+    permitted::prefixes(client, &[Right::Read]).await.iter().find(|prefix| put.key.starts_with(*prefix))?;
+    let before = put.revision.checked_sub(1).filter(|revision| *revision > 0)?;
+    client.get(&put.key).at_revision(before).stale().await.ok()?
+}
+
+pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -> Result<(), CliError> {
+    if args.if_revision.is_some() && args.keys.len() > 1 {
+        return Err(CliError::Usage("--if-revision is for a single key".to_owned()));
+    }
+    for key in args.keys {
+        let mut request = client.delete(key);
+        if let Some(revision) = args.if_revision {
+            request = request.if_revision(revision);
+        }
+        if args.if_exists {
+            request = request.if_exists();
+        }
+        if args.prev {
+            request = request.prev();
+        }
+        if let Some(name) = &args.fence {
+            request = request.fence(lock::fence(name)?);
+        }
+        output.deleted(&request.await?);
+    }
+    Ok(())
+}
+
+pub(super) async fn increment(
+    client: &Client,
+    output: &Output,
+    key: &str,
+    by: i64,
+    ttl: Option<Duration>,
+) -> Result<(), CliError> {
+    let done = match ttl {
+        Some(ttl) => client.increment_with_ttl(key, by, ttl).await?,
+        None => client.increment(key, by).await?,
+    };
+    output.print_receipt(&done, || done.value.to_string());
+    Ok(())
+}

@@ -1,0 +1,73 @@
+//! `balsa lease`: grants, renews, revokes and lists leases.
+
+use crate::Client;
+use crate::cli::args::LeaseCommand;
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+use crate::cli::output::table::{Cell, table};
+use balsa_wire::duration::spoken;
+use balsa_wire::leases::{Detailed, LeaseState};
+
+/// A page of leases with their owners.
+#[derive(serde::Deserialize)]
+struct Page {
+    leases: Vec<Detailed<LeaseState>>,
+    more: bool,
+}
+
+async fn page(client: &Client, after: Option<u64>) -> Result<Page, CliError> {
+    Ok(client
+        .read(format!("/v1/leases{}", after.map(|after| format!("?after={after}")).unwrap_or_default()))
+        .await?)
+}
+
+pub(super) async fn run(client: &Client, output: &Output, command: LeaseCommand) -> Result<(), CliError> {
+    match command {
+        LeaseCommand::Grant { ttl } => output.lease(&client.grant_lease(ttl).await?),
+        LeaseCommand::KeepAlive { lease } => output.lease(&client.keep_lease(lease).await?),
+        LeaseCommand::Revoke { lease } => output.revoked(&client.revoke_lease(lease).await?),
+        LeaseCommand::Get { lease } => {
+            let state = client.lease(lease).await?;
+            output.lease_state(&state.ok_or_else(|| CliError::Failed(format!("there is no lease {lease}")))?);
+        }
+        LeaseCommand::List if output.is_terminal() => print_table(client, output).await?,
+        LeaseCommand::List => {
+            let mut after = None;
+            loop {
+                let page = page(client, after).await?;
+                let is_open = output.leases(&page.leases);
+                after = page.leases.last().map(|lease| lease.known.lease);
+                if !page.more || after.is_none() || !is_open {
+                    break;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The maximum number of leases that `balsa lease list` shows in its table on a terminal. Each row needs a
+/// request to fetch the lease's keys.
+const TABLE_ROWS_MAX: usize = 100;
+
+async fn print_table(client: &Client, output: &Output) -> Result<(), CliError> {
+    let page = page(client, None).await?;
+    let mut rows = Vec::new();
+    for lease in page.leases.iter().take(TABLE_ROWS_MAX) {
+        let Some(state) = client.lease(lease.known.lease).await? else { continue }; // the lease expired after it was listed
+        let more = if state.more || state.keys.len() > 3 { ", ..." } else { "" };
+        let keys: Vec<_> = state.keys.iter().take(3).map(|key| output.text(key)).collect();
+        let left = format!("{} of {}", spoken(state.remaining_ms.min(state.ttl_ms)), spoken(state.ttl_ms));
+        rows.push(vec![
+            Cell::plain(state.lease.to_string()),
+            Cell::plain(left),
+            Cell::plain(output.text(lease.details.owner.as_deref().unwrap_or("-")).into_owned()),
+            Cell::plain(format!("{}{more}", keys.join(", "))),
+        ]);
+    }
+    output.line(table(&["lease", "left", "owner", "keys"], rows.into_iter()).trim_end());
+    if page.more || page.leases.len() > TABLE_ROWS_MAX {
+        output.note("the list is truncated; `balsa lease list | less` shows all leases");
+    }
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! `balsa locks` and `balsa unlock`: list the held locks, and force the release of one.
+
+use crate::Client;
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+use crate::cli::output::table::{Cell, table};
+use crate::cli::requests::permitted;
+use balsa_wire::access::Right;
+use balsa_wire::duration::spoken;
+use balsa_wire::leases::{HolderDetails, ListedLock};
+
+pub(super) async fn locks(client: &Client, output: &Output, prefix: &str) -> Result<(), CliError> {
+    let mut all = Vec::new();
+    permitted::list(client, output, prefix, &[Right::Lock, Right::Read], async |prefix| {
+        all.extend(read(client, prefix).await?);
+        Ok(())
+    })
+    .await?;
+    if all.is_empty() {
+        output.note("no lock is held");
+    }
+    if output.is_terminal() && !all.is_empty() {
+        let rows = all.iter().map(|lock| row(output, lock).map(Cell::plain).to_vec());
+        output.line(table(&["lock", "held by", "for", "waiting", "ends unless renewed"], rows).trim_end());
+        return Ok(());
+    }
+    for lock in &all {
+        if !output.line(&output.render(lock, || row(output, lock).join("\t"))) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Reads all held locks with a prefix.
+pub(super) async fn read(client: &Client, prefix: &str) -> Result<Vec<ListedLock>, CliError> {
+    let (mut after, mut all) = (String::new(), Vec::new());
+    loop {
+        let page = match client.locks_with_prefix(prefix, &after).await {
+            // Nodes before 0.3 reject the parameter.
+            Err(error) if error.cause.problem().is_some_and(|problem| problem.status == 400) => {
+                client.locks(&after).await?
+            }
+            page => page?,
+        };
+        let Some(last) = page.locks.last() else { return Ok(all) };
+        after.clone_from(&last.held.name);
+        all.extend(page.locks.into_iter().filter(|lock| lock.held.name.starts_with(prefix)));
+        if !page.more {
+            return Ok(all);
+        }
+    }
+}
+
+fn row(output: &Output, lock: &ListedLock) -> [String; 5] {
+    let time = |ms: Option<u64>| ms.map_or_else(|| "-".to_owned(), spoken);
+    [
+        output.text(&lock.held.name).into_owned(),
+        lock.details.owner.as_ref().map_or_else(|| "-".to_owned(), |owner| output.text(owner).into_owned()),
+        time(lock.details.held_ms),
+        lock.waiting.to_string(),
+        time(lock.details.remaining_ms),
+    ]
+}
+
+pub(super) async fn unlock(client: &Client, output: &Output, name: &str) -> Result<(), CliError> {
+    let state = client.lock_details(name).await?;
+    let Some(holder) = state.holder else {
+        return Err(CliError::Failed(format!("nobody holds the lock `{}`", output.escaped(name))));
+    };
+    let done = client.release_lock(name, holder.known.token).await?;
+    output.note(&format!("it was {}, who may still be working", held(output, &holder.details)));
+    output
+        .print_response(&done, || if done.released { "released" } else { "was released already" }.to_owned());
+    Ok(())
+}
+
+/// Describes a lock's holder, as in `held by ci-7 for 3 min`.
+pub(super) fn held(output: &Output, details: &HolderDetails) -> String {
+    let by = details
+        .owner
+        .as_ref()
+        .map_or_else(|| "somebody".to_owned(), |owner| output.escaped(owner).into_owned());
+    let since = details.held_ms.map_or_else(String::new, |ms| format!(" for {}", spoken(ms)));
+    format!("held by {by}{since}")
+}

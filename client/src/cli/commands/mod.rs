@@ -1,0 +1,218 @@
+//! The commands, one module for each family, and [`run`], which dispatches to them.
+
+// Keys.
+mod edit;
+mod kv;
+mod range;
+mod tree;
+mod txn;
+mod wait;
+mod watch;
+
+// Configuration files.
+mod apply;
+mod diff;
+mod export;
+mod sync;
+
+// Running services.
+mod exec;
+mod register;
+
+// History.
+mod history;
+mod undo;
+
+// Locks and leases.
+mod leases;
+mod lock;
+mod locks;
+
+// Connection and access.
+mod access;
+mod contexts;
+mod principals;
+
+// Operating a cluster.
+mod backup;
+mod cluster;
+mod prefix_rules;
+mod restore;
+mod status;
+mod usage;
+
+// Testing a cluster.
+mod bench;
+mod check;
+mod failover_test;
+mod load;
+
+// Help.
+mod complete;
+mod manual;
+
+pub(super) use backup::is_mixed_with_stderr;
+pub(super) use status::outage;
+
+use super::args::{Args, Command, ContextCommand, MembersCommand};
+use super::connection;
+use super::error::CliError;
+use super::output::Output;
+use super::process::zombies;
+use super::requests::identity;
+use crate::{Builder, Client, ExactlyOnce};
+use balsa_wire::address;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+/// The minimum timeout of `balsa backup`. A node sends the first byte only after it has written a snapshot.
+const BACKUP_TIMEOUT_MIN: Duration = Duration::from_secs(30);
+
+pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
+    let Args { endpoints: given, timeout, command, output: _ } = args;
+    let endpoints: Vec<&str> = address::endpoints(&given).collect();
+    let timeout = match command {
+        Command::Backup(_) => timeout.max(BACKUP_TIMEOUT_MIN),
+        _ => timeout,
+    };
+    let builder = || {
+        Client::builder()
+            .endpoints(endpoints.iter().copied())
+            .timeout(timeout)
+            .exactly_once(ExactlyOnce::IdempotencyKey)
+    };
+    // A program that has parsed the arguments itself has resolved no connection.
+    let expected_cluster = match &command {
+        Command::Undo(args) if connection::Connection::current().is_none() => args.cluster.clone(),
+        _ => None,
+    };
+    let built = LazyLock::new(|| {
+        if let Some(warning) = balsa_wire::environment::warning(std::env::vars_os()) {
+            output.note(&warning);
+        }
+        if crate::credentials::is_token_file_ignored() {
+            output.note("warning: BALSA_TOKEN is set, so BALSA_TOKEN_FILE is ignored; unset BALSA_TOKEN to use the file");
+        }
+        expected_cluster.iter().fold(builder(), Builder::expect_cluster).build()
+    });
+    let client = || built.as_ref().cloned().map_err(|error| CliError::Usage(error.to_string()));
+    if let Command::Backup(args) = &command {
+        backup::check(args)?;
+    }
+    if command.needs_one_cluster() {
+        identity::check_one_cluster(&client()?).await?;
+    }
+    // Every request is checked anyway. These commands also promise the exit code 2, or would keep retrying.
+    if (command.is_destructive() || matches!(command, Command::Diff(_) | Command::Sync(_) | Command::Load(_)))
+        && let Some(mismatch) = identity::mismatch(&client()?).await
+    {
+        return Err(CliError::Usage(mismatch));
+    }
+    if command.is_destructive() {
+        identity::announce(&client()?, output).await;
+    }
+    match command {
+        // Some subcommands, such as `balsa lock`, determine their own exit code.
+        Command::Lock(args) => return lock::lock(&client()?, output, args).await,
+        Command::Elect(args) => return lock::elect(&client()?, output, args).await,
+        Command::Exec(args) => return zombies::reap_during(exec::run(&client()?, output, &args)).await,
+        Command::Register(args) => {
+            return zombies::reap_during(register::run(&client()?, output, &args)).await;
+        }
+        Command::Diff(args) => return diff::run(&client()?, output, args).await,
+        Command::Sync(args) => return sync::run(&client()?, output, args).await,
+        Command::Restore { arguments } => return restore::run(&arguments),
+
+        Command::Get(args) => kv::get(&client()?, output, args).await?,
+        Command::Put(args) => kv::put(&client()?, output, args).await?,
+        Command::Increment { key, by, ttl } => kv::increment(&client()?, output, &key, by, ttl).await?,
+        Command::Delete(args) => kv::delete(&client()?, output, args).await?,
+        Command::Range(args) => range::range(&client()?, output, args).await?,
+        Command::Ls(args) => tree::ls(&client()?, output, args).await?,
+        Command::Edit { key } => edit::edit(&client()?, output, key).await?,
+        Command::History(args) => history::history(&client()?, output, args).await?,
+        Command::Undo(args) => undo::run(&client()?, output, args).await?,
+        Command::Export(args) if args.from.is_some() => export::export_backup(output, args).await?,
+        Command::Export(args) => export::export(&client()?, output, args).await?,
+        Command::Import(args) => apply::import(&client()?, output, args).await?,
+        Command::Apply(args) => apply::apply(&client()?, output, args).await?,
+        Command::Du { prefix } => usage::du(&client()?, output, &prefix.unwrap_or_default()).await?,
+        Command::Top { limit } => usage::top(&client()?, output, limit).await?,
+        Command::Wait(args) => wait::wait(&client()?, output, args, timeout).await?,
+        Command::Locks { prefix } => locks::locks(&client()?, output, &prefix.unwrap_or_default()).await?,
+        Command::Unlock { name } => locks::unlock(&client()?, output, &name).await?,
+        Command::Complete { words } => complete::names(&client()?, output, &words).await,
+        Command::DeletePrefix { prefix, dry_run } => {
+            range::delete_prefix(&client()?, output, prefix, dry_run).await?;
+        }
+        Command::Clear { yes: true } => range::clear(&client()?, output).await?,
+        Command::Clear { yes: false } => {
+            let why = "this deletes every key in the cluster; add --yes to confirm";
+            return Err(CliError::Usage(why.to_owned()));
+        }
+        Command::Txn { file } => txn::run(&client()?, output, &file).await?,
+        Command::Watch(args) => watch::run(&client()?, output, args).await?,
+        Command::Compact { revision, prefix } => {
+            prefix_rules::compact(&client()?, output, revision, prefix.as_deref()).await?
+        }
+        Command::Prefix { command } => prefix_rules::run(&client()?, output, command).await?,
+        Command::FeatureLevel { level } => {
+            let reached = client()?.raise_feature_level(level).await.inspect_err(|error| {
+                if error
+                    .cause()
+                    .problem()
+                    .is_some_and(|problem| problem.detail.contains("this node supports"))
+                {
+                    output.note("every member must support the level; `balsa status` shows their versions");
+                }
+            })?;
+            output.print_response(&reached, || format!("the feature level is {}", reached.level));
+        }
+        Command::Lease { command } => leases::run(&client()?, output, command).await?,
+
+        Command::Context { command } => {
+            contexts::run(output, command.unwrap_or(ContextCommand::List), &given, timeout).await?
+        }
+        Command::Whoami => access::whoami(&client()?, output).await?,
+        Command::Principals => principals::list(&client()?, output).await?,
+        Command::Role { command } => access::role(&client()?, output, command).await?,
+        Command::Token { command } => access::token(&client()?, output, command).await?,
+        Command::Status(args) => match identity::mismatch(&client()?).await {
+            Some(mismatch) if args.check => return Err(CliError::Failed(mismatch)),
+            // Show the other cluster, so that the user can decide whether to accept it.
+            Some(mismatch) => {
+                output.note(&format!("warning: {mismatch}"));
+                let other = builder().for_other_cluster().build();
+                status::status(&other.map_err(|error| CliError::Usage(error.to_string()))?, output, args)
+                    .await?;
+            }
+            None => status::status(&client()?, output, args).await?,
+        },
+        Command::Members { command } => {
+            cluster::members(&client()?, output, command.unwrap_or(MembersCommand::List)).await?;
+        }
+        Command::Transfer { to, slot } => cluster::transfer(&client()?, output, to, slot).await?,
+        Command::Backup(args) if args.takes_backup() => backup::take(&client()?, output, &args).await?,
+        Command::Backup(args) => backup::inspect(output, args).await?,
+
+        Command::Load(args) => load::run(&endpoints, &client()?, args, output).await?,
+        Command::FailoverTest(args) if args.processes => {
+            failover_test::run_on_processes(args, output).await?
+        }
+        Command::FailoverTest(args) => failover_test::run(&endpoints, &client()?, args, output).await?,
+        Command::Bench(args) => {
+            identity::verify_all(&client()?).await?;
+            bench::run(&endpoints, args, output).await?;
+        }
+        Command::BenchBaseline => {
+            let served = crate::bench::baseline::serve().await;
+            served.map_err(|error| CliError::Failed(format!("the baseline server failed: {error}")))?;
+        }
+        Command::Check { file, html, svg } => check::run(&file, html.as_deref(), svg.as_deref(), output)?,
+
+        Command::Completion { shell } => manual::completion(shell, output)?,
+        Command::Man { all: Some(folder), .. } => manual::pages(&folder)?,
+        Command::Man { command, all: None } => manual::page(command.as_deref(), output)?,
+    }
+    Ok(0)
+}

@@ -1,0 +1,160 @@
+//! `balsa range`, `balsa clear` and `balsa delete-prefix`.
+
+use crate::Client;
+use crate::cli::args::RangeArgs;
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+use crate::cli::output::hints::UndoHint;
+use crate::cli::process::signals::Signals;
+use crate::cli::requests::{kept_history, revisions, undo_space};
+use balsa_wire::problem::Outcome;
+use balsa_wire::txn::RangeDeletion;
+
+/// The number of keys that `delete-prefix --dry-run` lists.
+const PREVIEW_KEYS: u32 = 10;
+const TO_RESTORE: &str = "to restore the keys";
+
+/// Prints a range of keys, fetching the results page by page.
+pub(super) async fn range(client: &Client, output: &Output, args: RangeArgs) -> Result<(), CliError> {
+    let mut request = client.range();
+    let prefix = args.prefix.or(args.prefix_option);
+    if let Some(prefix) = &prefix {
+        request = request.prefix(prefix);
+    }
+    if let Some(start) = args.start {
+        request = request.start(start);
+    }
+    if let Some(end) = args.end {
+        request = request.end(end);
+    }
+    if let Some(revision) =
+        revisions::resolve_if_given(client, output, args.revision, prefix.as_deref().unwrap_or_default())
+            .await?
+    {
+        request = request.revision(revision);
+    }
+    if args.desc {
+        request = request.descending();
+    }
+    if args.stale {
+        request = request.stale();
+    }
+    if args.count {
+        output.count(request.count().await?);
+        return Ok(());
+    }
+    if args.keys {
+        request = request.keys_only();
+    }
+    let wanted = args.limit.unwrap_or(u64::MAX);
+    let mut left = wanted;
+    if let Ok(limit) = u32::try_from(left.min(1_000)) {
+        request = request.limit(limit);
+    }
+    while let Some(mut page) = request.page().await? {
+        page.items.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+        left -= page.items.len() as u64;
+        let is_open = output.items(&page.items, args.keys, if args.null { "\0" } else { "\n" });
+        if left == 0 || !is_open {
+            break;
+        }
+    }
+    if let Some(prefix) = prefix.filter(|prefix| left == wanted && !prefix.is_empty()) {
+        output.no_key_with(&prefix);
+    }
+    Ok(())
+}
+
+/// Deletes all keys, and prints the command that brings them back.
+pub(super) async fn clear(client: &Client, output: &Output) -> Result<(), CliError> {
+    undo_space::warn_about_deletion(client, output, "").await;
+    let done = client.clear().await?;
+    output.cleared(&done);
+    if done.deleted > 0 {
+        UndoHint::new(client, output, "")
+            .print(TO_RESTORE, &[done.revision..=done.revision].into_iter().collect());
+        kept_history::warn_about_overflow(client, output, "").await;
+    }
+    Ok(())
+}
+
+/// Deletes all keys with a prefix. With `dry_run`, only counts them and lists the first few.
+pub(super) async fn delete_prefix(
+    client: &Client,
+    output: &Output,
+    prefix: String,
+    dry_run: bool,
+) -> Result<(), CliError> {
+    if prefix.is_empty() {
+        return Err(CliError::Usage("the prefix is empty; to delete every key, use `balsa clear`".into()));
+    }
+    undo_space::warn_about_deletion(client, output, &prefix).await;
+
+    let range = || client.range().prefix(prefix.as_str());
+    if dry_run {
+        let (count, first) = (range().count().await?, range().keys_only().limit(PREVIEW_KEYS).page().await?);
+        let shown = first.map(|page| page.items).unwrap_or_default();
+        output.items(&shown, true, "\n");
+        let more = count.saturating_sub(shown.len() as u64);
+        output.note(&format!(
+            "{count} keys would be deleted{}",
+            if more > 0 { "; only the first ones are listed" } else { "" }
+        ));
+        return Ok(());
+    }
+
+    let undo = UndoHint::new(client, output, &prefix);
+    let done = delete_batches(client, &prefix, undo).await?;
+    output.range_deleted(&done);
+    if done.deleted == 0 {
+        output.no_key_with(&prefix);
+    }
+    undo.print(TO_RESTORE, &done.revisions);
+    if done.deleted > 0 {
+        kept_history::warn_about_overflow(client, output, &prefix).await;
+    }
+    Ok(())
+}
+
+/// Deletes a prefix batch by batch. A signal stops the deletion after the current batch, so that its undo is
+/// exact.
+async fn delete_batches(
+    client: &Client,
+    prefix: &str,
+    undo: UndoHint<'_>,
+) -> Result<RangeDeletion, CliError> {
+    let request = client.delete_prefix(prefix);
+    let mut signals = Signals::for_shutdown()?;
+    let mut total = RangeDeletion::default();
+    loop {
+        let result = signals.finish(request.next_batch(&mut total)).await;
+        match result {
+            Some(Ok(())) if total.cursor.is_none() => return Ok(total),
+            Some(Ok(())) if signals.was_received() => {
+                return Err(stopped(undo, &total, true, CliError::interrupted()));
+            }
+            Some(Ok(())) => {}
+            Some(Err(error)) => {
+                let is_known = error.outcome() == Outcome::NotApplied;
+                if is_known && total.deleted == 0 {
+                    return Err(error.into());
+                }
+                return Err(stopped(undo, &total, is_known, error.into_partial().into()));
+            }
+            None => return Err(stopped(undo, &total, false, CliError::interrupted())),
+        }
+    }
+}
+
+/// Reports a deletion that ended early. `is_known` is false if it may have deleted more than `total`.
+fn stopped(undo: UndoHint<'_>, total: &RangeDeletion, is_known: bool, why: CliError) -> CliError {
+    if total.deleted > 0 {
+        let at_least = if is_known { "" } else { "at least " };
+        undo.output.note(&format!(
+            "stopped after deleting {at_least}{} keys. To continue, run the command again",
+            total.deleted
+        ));
+    }
+    undo.print_for_part(&total.revisions, is_known);
+    CliError::Indeterminate(Box::new(why))
+}

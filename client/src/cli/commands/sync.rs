@@ -1,0 +1,416 @@
+//! `balsa sync`: keeps a file or directory equal to the keys under a prefix, and runs a command after it has
+//! changed.
+//!
+//! The file is rendered from one snapshot of a [`Mirror`]. Whatever fails after the start is retried with
+//! backoff.
+
+mod hooks;
+mod render;
+
+use super::export;
+use crate::cli::args::SyncArgs;
+use crate::cli::connection;
+use crate::cli::error::{CliError, is_rejection};
+use crate::cli::files::directory::{self, Directory, Files, STATE_DIRECTORY, has_contents};
+use crate::cli::files::formats::Warnings;
+use crate::cli::files::trial::{self, Trial};
+use crate::cli::output::Output;
+use crate::cli::process::child::by_signal;
+use crate::cli::process::signals::{Received, Signals};
+use crate::{Cause, Client, Mirror};
+use hooks::Hooks;
+use render::Contents;
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// The file is also compared with the keys at this interval, which repairs it if it was edited or deleted.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the mirror is checked for an outage.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
+/// A burst ends after this multiple of `--settle` at the latest, so that steady changes reach the file.
+const BURST_FACTOR: u32 = 10;
+
+/// Runs the command, and returns its exit code.
+pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Result<u8, CliError> {
+    if args.is_directory() {
+        if args.raw || args.nested || args.format.is_some() || args.render.is_some() {
+            let why = "is a directory, which gets one file for each key; name a file to use --raw, --nested, --format or --render";
+            return Err(CliError::Usage(format!("{} {why}", args.file.display())));
+        }
+    } else if args.file.as_os_str() == "-" || args.file.metadata().is_ok_and(|file| !file.is_file()) {
+        return Err(CliError::Usage(format!("{} is not a regular file", args.file.display())));
+    }
+    let hooks = Hooks::new(output, &args)?;
+    undo_interrupted_check(&args);
+
+    let reload = Notify::new();
+    let mut signals = Signals::for_child()?;
+    let mut sync = FileSync {
+        client,
+        output,
+        args: &args,
+        hooks,
+        is_command_due: true,
+        may_switch_prefix: args.switch_prefix,
+        last_render: None,
+        warned: Warnings::new(),
+        problem: None,
+        outage: None,
+    };
+    let work = async { if args.once { sync.once().await } else { Err(sync.follow(&reload).await) } };
+    let signal = tokio::select! {
+        biased;
+        signal = stop_signal(&mut signals, (!args.once).then_some(&reload)) => signal,
+        done = work => return done.map(|()| 0),
+    };
+    sync.hooks.stop(signal, &mut signals).await;
+    Ok(if args.once { by_signal(signal) } else { 0 })
+}
+
+/// Rolls back the files that a killed process has left unchecked. This must not wait for the cluster. The
+/// first update tries again, and reports any error.
+fn undo_interrupted_check(args: &SyncArgs) {
+    if args.file.join(STATE_DIRECTORY).is_dir() {
+        let _ = Directory::open(&args.file);
+    } else if args.check_in_place.is_some() && !args.is_directory() {
+        let _ = trial::roll_back(&args.file);
+    }
+}
+
+/// Waits for a signal that ends the process. SIGHUP notifies `reload` instead, unless it means that the
+/// terminal is gone.
+async fn stop_signal(signals: &mut Signals, reload: Option<&Notify>) -> Received {
+    loop {
+        let signal = signals.stopped().await;
+        match reload {
+            Some(reload) if !signal.asks_to_stop() => reload.notify_one(),
+            _ => return signal,
+        }
+    }
+}
+
+struct FileSync<'a> {
+    client: &'a Client,
+    output: &'a Output,
+    args: &'a SyncArgs,
+    hooks: Hooks<'a>,
+    /// Whether the command has yet to succeed with the current file. That is so at startup, because an
+    /// earlier process may have stopped just after writing the file.
+    is_command_due: bool,
+    /// Whether `--switch-prefix` is still unused. It applies once, or two processes would take turns forever.
+    may_switch_prefix: bool,
+    last_render: Option<RenderRun>,
+    /// The warnings about the last file, which are not repeated.
+    warned: Warnings,
+    /// The last problem that was reported, until it is solved.
+    problem: Option<String>,
+    /// The outage that was reported, until it ends.
+    outage: Option<Outage>,
+}
+
+/// A run of the render command. It is reused, or output with a timestamp would cause a reload at each
+/// refresh.
+struct RenderRun {
+    input: Vec<u8>,
+    output: Vec<u8>,
+}
+
+/// The kind of reason why the keys cannot be read.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Outage {
+    Unavailable,
+    /// The user must act, for example because the cluster has come back from a restore with another ID.
+    Rejected,
+}
+
+/// The reason why the file or its reader is not current.
+enum Setback {
+    /// The keys or the file have a problem that points to a wrong setup at startup.
+    Setup(CliError),
+    /// There are no keys, a local file is in the way, or one of the user's commands has failed.
+    Passing(CliError),
+}
+
+impl FileSync<'_> {
+    async fn once(&mut self) -> Result<(), CliError> {
+        let mirror = self.mirror().await?;
+        self.update(&mirror).await.map_err(|(Setback::Setup(error) | Setback::Passing(error))| error)
+    }
+
+    /// Follows the keys forever. An error ends it only at startup.
+    async fn follow(&mut self, reload: &Notify) -> CliError {
+        let mut mirror = loop {
+            match self.mirror().await {
+                Ok(mirror) => break mirror,
+                Err(CliError::Read(error)) if !is_rejection(&error.cause) => {
+                    self.report(format!("{error}; keeping the file"))
+                }
+                Err(error) => return error,
+            }
+            sleep(RETRY_PAUSE_MIN).await;
+            self.reread_context();
+        };
+        let (mut is_starting, mut retry_pause) = (true, RETRY_PAUSE_MIN);
+        loop {
+            let pause = match self.update(&mirror).await {
+                Err(Setback::Setup(error)) if is_starting => return error,
+                Err(Setback::Setup(error) | Setback::Passing(error)) => {
+                    self.report(error.to_string());
+                    self.last_render = None; // the user may correct the template
+                    let doubled = RETRY_PAUSE_MAX.min(2 * retry_pause);
+                    std::mem::replace(&mut retry_pause, doubled)
+                }
+                Ok(()) => {
+                    self.report_recovery();
+                    retry_pause = RETRY_PAUSE_MIN;
+                    REFRESH_INTERVAL
+                }
+            };
+            is_starting = false;
+            tokio::select! {
+                has_changed = self.wait(&mut mirror, Instant::now() + pause) => {
+                    if has_changed {
+                        retry_pause = RETRY_PAUSE_MIN;
+                    }
+                }
+                () = reload.notified() => {
+                    self.output.note("received SIGHUP; updating the file and running the command");
+                    self.last_render = None;
+                    self.is_command_due = true;
+                }
+            }
+        }
+    }
+
+    async fn mirror(&self) -> Result<Mirror, CliError> {
+        let prefix = &self.args.prefix;
+        Ok(if self.args.raw {
+            self.client.mirror_key(prefix).await?
+        } else {
+            self.client.mirror(prefix).await?
+        })
+    }
+
+    /// Brings the file up to date, and runs the command if it is due.
+    async fn update(&mut self, mirror: &Mirror) -> Result<(), Setback> {
+        let file = &self.args.file;
+        let snapshot = mirror.snapshot();
+        let rendered = match render::render(self.client, self.args, &snapshot).await {
+            Ok(Some(rendered)) => rendered,
+            Ok(None) => {
+                let hint = if self.args.once { "" } else { ", and --allow-empty is not set" };
+                return Err(Setback::Passing(keeping(format!(
+                    "no key matches `{}`{hint}",
+                    self.args.prefix
+                ))));
+            }
+            Err(error @ CliError::Read(_)) => return Err(Setback::Passing(error)),
+            Err(error) => return Err(Setback::Setup(keeping(error))),
+        };
+
+        for (problem, keys) in &rendered.warnings {
+            let known = self.warned.get(problem).map_or(&[][..], Vec::as_slice);
+            self.output.warn_about(keys.iter().filter(|key| known.binary_search(key).is_err()), problem);
+        }
+        self.warned = rendered.warnings;
+
+        let mut obstacles = BTreeSet::new();
+        match rendered.contents {
+            Contents::File(contents) => {
+                let contents = self.apply_render_command(contents).await?;
+                self.update_file(&contents).await?;
+            }
+            Contents::Directory(files) => obstacles = self.update_directory(files).await?,
+        }
+
+        if self.is_command_due {
+            if !self.args.once && obstacles.is_empty() {
+                self.output.note(&format!("{} is at revision {}", file.display(), snapshot.revision));
+            }
+            self.hooks.reload().await.map_err(|error| match error {
+                CliError::Usage(_) => Setback::Setup(error),
+                _ => Setback::Passing(error),
+            })?;
+            self.is_command_due = false;
+        }
+
+        if obstacles.is_empty() {
+            return Ok(());
+        }
+        Err(Setback::Passing(CliError::Failed(format!(
+            "{} is current except for `{}`, which Balsa did not write; move that out of the way",
+            file.display(),
+            Vec::from_iter(obstacles).join("`, `")
+        ))))
+    }
+
+    /// Passes the keys through the render command, if there is one.
+    async fn apply_render_command(&mut self, input: Vec<u8>) -> Result<Vec<u8>, Setback> {
+        let Some(script) = &self.args.render else { return Ok(input) };
+        if let Some(last) = self.last_render.as_ref().filter(|last| last.input == input) {
+            return Ok(last.output.clone());
+        }
+
+        let output =
+            self.hooks.render(script, &input).await.map_err(|error| Setback::Passing(keeping(error)))?;
+        self.last_render = Some(RenderRun { input, output: output.clone() });
+        Ok(output)
+    }
+
+    async fn update_file(&mut self, contents: &[u8]) -> Result<(), Setback> {
+        let SyncArgs { file, mode, check_in_place, .. } = self.args;
+        let failed = |error: std::io::Error| cannot_update(file, error);
+        let rejected = |error: CliError| Setback::Passing(keeping(error));
+
+        if check_in_place.is_some() {
+            trial::roll_back(file).map_err(failed)?;
+        }
+        if has_contents(file, contents, *mode) {
+            return Ok(());
+        }
+
+        self.hooks.check(contents).await.map_err(rejected)?;
+        if let Some(script) = check_in_place {
+            let trial = Trial::begin(file).map_err(failed)?;
+            export::replace(self.output, file, contents, *mode).map_err(Setback::Setup)?;
+            self.hooks.check_in_place(script).await.map_err(rejected)?;
+            self.is_command_due = true;
+            trial.accept().map_err(failed)?;
+        } else {
+            export::replace(self.output, file, contents, *mode).map_err(Setback::Setup)?;
+            self.is_command_due = true;
+        }
+
+        self.warn_if_exposed(file, contents);
+        Ok(())
+    }
+
+    /// Updates every file that it can, and returns the local entries that are in the way of the others.
+    async fn update_directory(&mut self, mut files: Files) -> Result<BTreeSet<String>, Setback> {
+        let SyncArgs { prefix, file: path, mode, .. } = self.args;
+        let failed = |error: anyhow::Error| cannot_update(path, error);
+
+        let mut directory = Directory::open(path).map_err(failed)?;
+        directory::check_names(&files).map_err(failed)?;
+        if !self.may_switch_prefix {
+            let doubtful = directory.check_prefix(prefix, &files).map_err(failed)?;
+            let problem = "removing this file, which has no key; if another prefix wrote it, give that \
+                           prefix its own directory";
+            self.output.warn_about(doubtful.iter(), problem);
+        }
+
+        let copies = directory.adopt(&files).map_err(failed)?;
+        self.output.warn_about(copies.iter(), "saved a local edit here, because the file follows its key");
+        let obstacles = directory.skip_blocked(&mut files);
+
+        if !directory.has(&files, *mode) {
+            self.publish(&mut directory, &files).await?;
+        }
+
+        directory.record_prefix(prefix).map_err(failed)?;
+        self.may_switch_prefix = false;
+        Ok(obstacles)
+    }
+
+    /// Makes the files the directory's current version, if the checks accept them.
+    async fn publish(&mut self, directory: &mut Directory, files: &Files) -> Result<(), Setback> {
+        let SyncArgs { file: path, mode, check_in_place, .. } = self.args;
+        let failed = |error: anyhow::Error| cannot_update(path, error);
+        let rejected = |error| Setback::Passing(CliError::Failed(format!("{error}; keeping the directory")));
+
+        let staged = directory.stage(files, *mode).map_err(failed)?;
+        self.hooks.check_path(staged.path()).await.map_err(rejected)?;
+
+        // The command is due before the last step, which can fail after it has taken effect.
+        if let Some(script) = check_in_place {
+            directory.begin_trial(staged).map_err(failed)?;
+            self.hooks.check_in_place(script).await.map_err(rejected)?;
+            self.is_command_due = true;
+            directory.accept().map_err(failed)?;
+        } else {
+            self.is_command_due = true;
+            directory.switch_to(staged).map_err(failed)?;
+        }
+
+        files.iter().for_each(|(name, contents)| self.warn_if_exposed(&path.join(name), contents));
+        Ok(())
+    }
+
+    fn warn_if_exposed(&self, file: &Path, contents: &[u8]) {
+        if self.args.mode.is_none()
+            && String::from_utf8_lossy(contents).contains("PRIVATE KEY-----")
+            && file.metadata().is_ok_and(|file| file.mode() & 0o004 != 0)
+        {
+            let problem = "every user may read this private key; --mode 600 prevents that";
+            self.output.warn_about([file.display().to_string()].iter(), problem);
+        }
+    }
+
+    /// Waits until the keys have changed and settled, or until `end`, and reports outages meanwhile. Returns
+    /// whether the keys have changed.
+    async fn wait(&mut self, mirror: &mut Mirror, end: Instant) -> bool {
+        loop {
+            match mirror.error() {
+                Some(cause) => {
+                    self.report_outage(&cause);
+                    self.reread_context();
+                }
+                None if self.outage.take().is_some() => self.output.note("the keys can be read again"),
+                None => {}
+            }
+            tokio::select! {
+                () = mirror.changed() => break,
+                () = sleep(HEALTH_INTERVAL) => {}
+                () = sleep_until(end) => return false,
+            }
+        }
+        let settle = self.args.settle;
+        let settled = async { while timeout(settle, mirror.changed()).await.is_ok() {} };
+        let _ = timeout(settle * BURST_FACTOR, settled).await;
+        true
+    }
+
+    fn reread_context(&self) {
+        if let Some(cluster) = connection::adopt_accepted_cluster() {
+            self.output.note(&format!("the context now expects cluster {}", self.output.escaped(&cluster)));
+        }
+    }
+
+    /// Reports the start of an outage, and its first rejection, which has advice.
+    fn report_outage(&mut self, cause: &Cause) {
+        let outage = Some(if is_rejection(cause) { Outage::Rejected } else { Outage::Unavailable });
+        if outage > self.outage {
+            self.outage = outage;
+            self.output
+                .note(&format!("warning: the keys cannot be read: {cause}; keeping the file, and retrying"));
+        }
+    }
+
+    fn report(&mut self, problem: String) {
+        if self.problem.as_ref() != Some(&problem) {
+            self.output.note(&format!("warning: {}; retrying", self.output.escaped(&problem)));
+            self.problem = Some(problem);
+        }
+    }
+
+    fn report_recovery(&mut self) {
+        if self.problem.take().is_some() && self.outage.is_none() {
+            self.output.note(&format!("{} is current again", self.args.file.display()));
+        }
+    }
+}
+
+fn keeping(why: impl Display) -> CliError {
+    CliError::Failed(format!("{why}; keeping the file"))
+}
+
+fn cannot_update(path: &Path, why: impl Display) -> Setback {
+    Setback::Setup(CliError::Failed(format!("cannot update {}: {why:#}", path.display())))
+}

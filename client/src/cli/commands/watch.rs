@@ -1,0 +1,89 @@
+//! `balsa watch`: prints one line per change.
+
+use crate::cli::args::prefix::DELIMITER;
+use crate::cli::args::{Events, WatchArgs};
+use crate::cli::error::{CliError, is_rejection};
+use crate::cli::output::Output;
+use crate::{Client, WatchError, WatchEvent};
+use balsa_wire::kv::Item;
+use serde::Serialize;
+use std::time::Duration;
+
+/// The pause before retrying when no node can resume the watch.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// A watch event in the form that `-o json` prints.
+#[derive(Serialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+pub(super) enum Line<'a> {
+    Put { item: &'a Item, prev: Option<&'a Item> },
+    Delete { key: &'a str, revision: u64, prev: Option<&'a Item> },
+    Progress { revision: u64 },
+}
+
+/// Prints changes until the watch fails or `--count` is reached.
+pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Result<(), CliError> {
+    if let Some(key) = args.key.as_ref().filter(|key| key.ends_with(DELIMITER) && !args.recursive) {
+        output.note(&format!(
+            "this watches the single key `{}`; use -r to watch all keys with this prefix",
+            output.escaped(key)
+        ));
+    }
+    let mut watch = match (&args.key, &args.prefix) {
+        (Some(key), _) if args.recursive => client.watch_prefix(key),
+        (Some(key), _) => client.watch_key(key),
+        (None, prefix) => client.watch_prefix(prefix.as_deref().unwrap_or_default()),
+    };
+    if let Some(revision) = args.from {
+        watch = watch.from(revision);
+    }
+    watch = match args.events {
+        Some(Events::Put) => watch.puts(),
+        Some(Events::Delete) => watch.deletes(),
+        None => watch,
+    };
+    if args.prev {
+        watch = watch.prev();
+    }
+    let mut left = args.count.unwrap_or(u64::MAX);
+    let mut has_begun = false;
+    while left > 0 {
+        let event = match watch.next().await {
+            Ok(event) => event,
+            // Retry instead of exiting: the running watch knows its last revision, which would be lost if a
+            // supervisor restarted the process.
+            Err(WatchError::Failed(cause)) if has_begun && !is_rejection(&cause) => {
+                output.to_stderr(&format!("balsa: no node answers, trying again: {cause}"));
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+            Err(error) => return Err(error.into()),
+        };
+        has_begun = true;
+        left -= u64::from(!matches!(event, WatchEvent::Progress { .. }));
+        if !output.line(&output.render(&line(&event), || text(output, &event))) {
+            break; // standard output is closed
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn line(event: &WatchEvent) -> Line<'_> {
+    match event {
+        WatchEvent::Put { item, prev } => Line::Put { item, prev: prev.as_ref() },
+        WatchEvent::Delete { key, revision, prev } => {
+            Line::Delete { key, revision: *revision, prev: prev.as_ref() }
+        }
+        WatchEvent::Progress { revision } => Line::Progress { revision: *revision },
+    }
+}
+
+fn text(output: &Output, event: &WatchEvent) -> String {
+    match event {
+        WatchEvent::Put { item, .. } => {
+            format!("put {} {} {}", item.revision, output.text(&item.key), output.value(item))
+        }
+        WatchEvent::Delete { key, revision, .. } => format!("delete {revision} {}", output.text(key)),
+        WatchEvent::Progress { revision } => format!("progress {revision}"),
+    }
+}

@@ -1,0 +1,115 @@
+//! Named contexts: the endpoints, credentials and expected ID of a cluster, in a file that the Python and
+//! TypeScript clients read too.
+
+use crate::cli::error::CliError;
+use crate::credentials::set_variable;
+use crate::{AtomicFile, Builder, Client};
+use balsa_wire::address;
+use balsa_wire::text::{BYTE_ORDER_MARK, decoded};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The contents of the file.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(in crate::cli) struct Contexts {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::cli) current: Option<String>,
+    #[serde(default)]
+    pub(in crate::cli) contexts: BTreeMap<String, Context>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(in crate::cli) struct Context {
+    pub(in crate::cli) endpoints: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::cli) ca: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::cli) token_file: Option<String>,
+    /// The ID of the only cluster that may serve requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::cli) cluster: Option<String>,
+}
+
+impl Contexts {
+    /// Reads the file. A missing file has no contexts.
+    pub(in crate::cli) fn load() -> Result<Contexts, CliError> {
+        let Some(path) = Contexts::path().filter(|path| path.exists()) else {
+            return Ok(Contexts::default());
+        };
+        let invalid =
+            |why: &dyn std::fmt::Display| CliError::Usage(format!("cannot read {}: {why}", path.display()));
+        let text = decoded(std::fs::read(&path).map_err(|error| invalid(&error))?)
+            .ok_or_else(|| invalid(&"not text"))?;
+        let text = text.trim_start_matches(BYTE_ORDER_MARK).trim();
+        serde_json::from_str(if text.is_empty() { "{}" } else { text }).map_err(|error| invalid(&error))
+    }
+
+    pub(in crate::cli) fn save(&self) -> Result<(), CliError> {
+        let path =
+            Contexts::path().ok_or_else(|| CliError::Usage("set HOME or BALSA_CONTEXTS_FILE".to_owned()))?;
+        let write = || {
+            path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+            let mut file = AtomicFile::create_private(&path)?;
+            writeln!(file, "{}", serde_json::to_string_pretty(self)?)?;
+            file.finish()
+        };
+        write().map_err(|error| CliError::Failed(format!("cannot write {}: {error}", path.display())))
+    }
+
+    pub(in crate::cli) fn get(&mut self, name: &str) -> Result<&mut Context, CliError> {
+        let missing =
+            || CliError::Usage(format!("there is no context `{name}`; `balsa context list` shows them"));
+        self.contexts.get_mut(name).ok_or_else(missing)
+    }
+
+    /// Returns the context `named`, or else the current one, if any.
+    pub(in crate::cli) fn select(
+        mut self,
+        named: Option<String>,
+    ) -> Result<Option<(String, Context)>, CliError> {
+        let Some(name) = named.or(self.current.take()) else { return Ok(None) };
+        let context = self.get(&name)?.clone();
+        Ok(Some((name, context)))
+    }
+
+    pub(in crate::cli) fn path() -> Option<PathBuf> {
+        let home = || Some(PathBuf::from(set_variable("HOME")?).join(".config"));
+        let default = || {
+            Some(
+                set_variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?.join("balsa/contexts.json"),
+            )
+        };
+        set_variable("BALSA_CONTEXTS_FILE").map(PathBuf::from).or_else(default)
+    }
+}
+
+impl Context {
+    /// Starts a client with this context's endpoints and credentials, whatever the variables say.
+    pub(in crate::cli) fn builder(&self) -> Result<Builder, CliError> {
+        let mut builder = Client::builder()
+            .endpoints(address::endpoints(&self.endpoints))
+            .without_default_token()
+            .for_other_cluster();
+        if let Some(file) = &self.ca {
+            builder = builder.ca(std::fs::read(file)
+                .map_err(|error| CliError::Usage(format!("cannot read {file}: {error}")))?);
+        }
+        Ok(self.token_file.iter().fold(builder, Builder::token_file))
+    }
+}
+
+/// Creates a client for another context, or for endpoints with the credentials in the variables.
+pub(in crate::cli) fn connect(other: &str, timeout: Duration) -> Result<Client, CliError> {
+    let builder = if other.contains(':') {
+        Client::builder().endpoints(address::endpoints(other)).for_other_cluster()
+    } else {
+        let context = Contexts::load()?.get(other)?.clone();
+        context.cluster.iter().fold(context.builder()?, Builder::expect_cluster)
+    };
+    builder.timeout(timeout).build().map_err(|error| CliError::Usage(error.to_string()))
+}

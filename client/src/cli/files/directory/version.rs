@@ -1,0 +1,237 @@
+//! One version of a synced directory: its files, and a manifest of those that came from keys.
+//!
+//! Invariant: a published file is deleted only if the manifest lists it, or if it has another hard link. The
+//! manifest is written first, so the next update cleans up after a crash at any point.
+
+use crate::file_access;
+use anyhow::ensure;
+use std::collections::BTreeSet;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use tempfile::NamedTempFile;
+use walkdir::{DirEntry, WalkDir};
+
+/// The mode of the directories above a version's files. The synced directory's mode decides who reaches them.
+pub(super) const TRAVERSABLE: u32 = 0o755;
+/// The extension of a saved local file, which keeps programs from loading it.
+pub(super) const SAVED: &str = "saved";
+const VERSION_PREFIX: &str = "version-";
+const FILES: &str = "files";
+const MANIFEST: &str = "written.json";
+
+/// The directory that has one version's files.
+#[derive(Clone, PartialEq)]
+pub(super) struct Version(PathBuf);
+
+/// Returns whether a file has these bytes, and this mode if one is given.
+pub(in crate::cli) fn has_contents(path: &Path, contents: &[u8], mode: Option<u32>) -> bool {
+    let is_similar = |file: fs::Metadata| {
+        file.is_file()
+            && file.len() == contents.len() as u64
+            && mode.is_none_or(|mode| file.mode() & 0o777 == mode)
+    };
+    path.metadata().is_ok_and(is_similar) && fs::read(path).is_ok_and(|old| old == contents)
+}
+
+impl Version {
+    /// Creates an empty version in the state directory. Only its owner can read it until [`Self::finish`].
+    pub(super) fn create(state: &Path) -> io::Result<Version> {
+        let home = tempfile::Builder::new().prefix(VERSION_PREFIX).tempdir_in(state)?.keep();
+        set_directory_mode(&home, 0o700)?;
+        fs::create_dir(home.join(FILES))?;
+        Ok(Version(home.join(FILES)))
+    }
+
+    pub(super) fn list(state: &Path) -> io::Result<Vec<Version>> {
+        let mut versions = Vec::new();
+        for entry in state.read_dir()? {
+            let entry = entry?;
+            let has_prefix = entry.file_name().to_string_lossy().starts_with(VERSION_PREFIX);
+            if has_prefix && entry.file_type()?.is_dir() {
+                versions.push(Version(entry.path().join(FILES)));
+            }
+        }
+        Ok(versions)
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Returns the path relative to the state directory.
+    pub(super) fn link_target(&self) -> PathBuf {
+        Path::new(self.home().file_name().expect("a version has a name")).join(FILES)
+    }
+
+    /// Returns the paths in the manifest.
+    pub(super) fn written(&self) -> BTreeSet<PathBuf> {
+        serde_json::from_slice(&fs::read(self.home().join(MANIFEST)).unwrap_or_default()).unwrap_or_default()
+    }
+
+    pub(super) fn set_written(&self, names: &BTreeSet<PathBuf>) -> io::Result<()> {
+        write_private(&self.home().join(MANIFEST), &serde_json::to_vec(names)?)
+    }
+
+    pub(super) fn foreign_files(&self) -> impl Iterator<Item = (PathBuf, DirEntry)> {
+        let written = self.written();
+        self.entries().filter(move |(name, entry)| !entry.file_type().is_dir() && !written.contains(name))
+    }
+
+    /// Returns whether another version has a regular file with the same name, contents and mode.
+    pub(super) fn has_same_file(&self, other: &Version, name: &Path) -> bool {
+        let own = self.0.join(name);
+        let other = other.0.join(name);
+        let mode = own.metadata().ok().map(|file| file.mode() & 0o777);
+        !other.is_symlink() && fs::read(own).is_ok_and(|contents| has_contents(&other, &contents, mode))
+    }
+
+    /// Writes a file without syncing it. It inherits the permissions that it has in the `old` version.
+    pub(super) fn write(
+        &self,
+        name: &Path,
+        contents: &[u8],
+        old: &Version,
+        mode: Option<u32>,
+    ) -> io::Result<()> {
+        let path = self.prepare(name)?;
+        let mut file = File::options().write(true).create_new(true).mode(mode.unwrap_or(0o666)).open(path)?;
+
+        copy_access(&old.0.join(name), &file)?;
+        if let Some(mode) = mode {
+            file.set_permissions(Permissions::from_mode(mode))?;
+        }
+        file.write_all(contents)
+    }
+
+    /// Gives a new version exactly the files and empty directories that others have added to the `old` one.
+    pub(super) fn carry_foreign_files(&self, old: &Version) -> anyhow::Result<()> {
+        let written = self.written();
+        self.remove_files(|name| !written.contains(name));
+
+        for (name, entry) in old.foreign_files() {
+            // Linux may deny a link to another user's file, which is then moved after the swap.
+            if let Err(error) = self.prepare(&name).and_then(|path| fs::hard_link(entry.path(), path)) {
+                ensure!(
+                    matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound),
+                    "cannot keep the local file `{}`: {error}",
+                    name.display()
+                );
+            }
+        }
+
+        for (name, entry) in old.entries().filter(|(_, entry)| entry.file_type().is_dir()) {
+            let is_replaced = name.ancestors().any(|path| written.contains(path));
+            if !is_replaced && entry.path().read_dir()?.next().is_none() {
+                fs::create_dir_all(self.0.join(&name))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets the permissions of a new version's directories, and syncs them.
+    pub(super) fn finish(&self, old: &Version, mode: Option<u32>) -> io::Result<()> {
+        for (name, entry) in self.entries().filter(|(_, entry)| entry.file_type().is_dir()) {
+            let folder = File::open(entry.path())?;
+            if old != self {
+                copy_access(&old.0.join(name), &folder)?;
+            }
+            if entry.depth() == 0 {
+                set_directory_mode(entry.path(), TRAVERSABLE)?;
+            } else if let Some(mode) = mode {
+                set_directory_mode(entry.path(), 0o700 | mode & 0o044 | (mode & 0o044) >> 2)?;
+            }
+            folder.sync_all()?;
+        }
+
+        set_directory_mode(self.home(), TRAVERSABLE)?;
+        File::open(self.home())?.sync_all()
+    }
+
+    /// Moves the foreign files that the successor lacks, such as those that were written during the swap.
+    pub(super) fn hand_over_foreign_files(&self, successor: &Version) {
+        let modified = |path: &Path| path.symlink_metadata().and_then(|file| file.modified()).ok();
+        let taken = successor.written();
+
+        for (name, entry) in self.foreign_files() {
+            if !taken.contains(&name) && modified(entry.path()) > modified(&successor.0.join(&name)) {
+                // After a failure, the file stays in this version.
+                let _ = successor.prepare(&name).and_then(|path| fs::rename(entry.path(), path));
+            }
+        }
+    }
+
+    /// Removes some files, and all empty subdirectories. Errors are ignored: the next update tries again.
+    pub(super) fn remove_files(&self, is_unwanted: impl Fn(&Path) -> bool) {
+        for (name, entry) in self.entries().filter(|(_, entry)| entry.depth() > 0) {
+            if entry.file_type().is_dir() {
+                let _ = fs::remove_dir(entry.path());
+            } else if is_unwanted(&name) {
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+    }
+
+    /// Deletes as much of the version as the invariant allows, and marks the other files as [`SAVED`].
+    pub(super) fn delete(&self) {
+        let written = self.written();
+        let is_carried =
+            |name: &Path| self.0.join(name).symlink_metadata().is_ok_and(|file| file.nlink() > 1);
+        self.remove_files(|name| written.contains(name) || is_carried(name));
+
+        for (name, entry) in self.foreign_files() {
+            let saved = entry.path().with_added_extension(SAVED);
+            if name.extension().is_none_or(|extension| extension != SAVED) && !saved.exists() {
+                let _ = fs::rename(entry.path(), saved);
+            }
+        }
+
+        if self.entries().all(|(name, _)| !written.contains(&name)) {
+            let _ = fs::remove_file(self.home().join(MANIFEST));
+        }
+        if fs::remove_dir(&self.0).is_ok() || self.0.try_exists().is_ok_and(|exists| !exists) {
+            let _ = fs::remove_dir_all(self.home());
+        }
+    }
+
+    fn home(&self) -> &Path {
+        self.0.parent().expect("the files are in a subdirectory")
+    }
+
+    /// Returns all entries with their relative paths, each directory after its contents.
+    fn entries(&self) -> impl Iterator<Item = (PathBuf, DirEntry)> {
+        let all = WalkDir::new(&self.0).follow_root_links(false).contents_first(true).into_iter().flatten();
+        all.filter_map(|entry| Some((entry.path().strip_prefix(&self.0).ok()?.to_owned(), entry)))
+    }
+
+    /// Creates the directories above a file, and returns its path.
+    fn prepare(&self, name: &Path) -> io::Result<PathBuf> {
+        let path = self.0.join(name);
+        path.parent().map_or(Ok(()), fs::create_dir_all).map(|()| path)
+    }
+}
+
+/// Atomically writes a file that only its owner can read. A link with its name is replaced, not followed.
+pub(super) fn write_private(path: &Path, contents: &[u8]) -> io::Result<()> {
+    let mut file = NamedTempFile::new_in(path.parent().expect("the path is absolute"))?;
+    file.write_all(contents)?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    Ok(())
+}
+
+/// Sets a directory's permissions. It keeps its setgid bit, by which a Pod's `fsGroup` reaches the files.
+pub(super) fn set_directory_mode(path: &Path, mode: u32) -> io::Result<()> {
+    fs::set_permissions(path, Permissions::from_mode(path.metadata()?.mode() & 0o2000 | mode))
+}
+
+/// Gives a file or directory the owner, group, mode and ACL of its predecessor, if it has one.
+fn copy_access(old: &Path, new: &File) -> io::Result<()> {
+    if let Ok(metadata) = old.symlink_metadata()
+        && metadata.file_type() == new.metadata()?.file_type()
+    {
+        file_access::copy(old, &metadata, new)?;
+    }
+    Ok(())
+}

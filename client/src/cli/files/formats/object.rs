@@ -1,0 +1,93 @@
+//! The `json` file format: one pretty-printed object that maps keys to values. Content types and whitespace
+//! are lost.
+
+use super::{DEPTH_MAX, DUPLICATE, Warnings, child_path, value_json};
+use crate::cli::files::value::json_item;
+use crate::cli::output::json;
+use crate::cli::output::terminal::{JsonStyle, compact, pretty};
+use anyhow::Context as _;
+use balsa_wire::kv::Item;
+use indexmap::IndexMap;
+use serde::de::{Deserializer as _, MapAccess, Visitor};
+use serde_json::value::RawValue;
+use std::fmt;
+
+pub(super) fn write(items: &[Item]) -> String {
+    pretty(&join(items), JsonStyle::File) + "\n"
+}
+
+/// Returns the object whose fields are `items`.
+pub(super) fn join(items: &[Item]) -> String {
+    let fields: Vec<String> =
+        items.iter().map(|item| format!("{}:{}", json(&item.key), value_json(item))).collect();
+    format!("{{{}}}", fields.join(","))
+}
+
+/// Parses a JSON object that maps keys to values. A value that spans lines is minified, because its
+/// indentation belongs to the file.
+pub(super) fn read(text: &str) -> anyhow::Result<Vec<Item>> {
+    const INVALID: &str = "this is not a JSON object";
+    let mut items = Vec::new();
+    for (key, value) in Fields::parse(text.trim()).context(INVALID)?.values {
+        let mut value = value.to_owned();
+        if value.get().contains('\n') {
+            value = RawValue::from_string(compact(value.get())).context(INVALID)?;
+        }
+        items.push(json_item(key, value));
+    }
+    Ok(items)
+}
+
+/// Adds a warning for each field that an object at any depth has more than once.
+pub(super) fn warn_about_duplicates(json: &str, path: &str, depth: usize, warnings: &mut Warnings) {
+    match json.bytes().next().filter(|_| depth <= DEPTH_MAX) {
+        Some(b'{') => {
+            let Fields { values, duplicates } = Fields::parse(json).unwrap_or_default();
+            for name in duplicates {
+                warnings.entry(DUPLICATE).or_default().push(child_path(path, &name));
+            }
+            for (name, value) in values {
+                warn_about_duplicates(value.get(), &child_path(path, &name), depth + 1, warnings);
+            }
+        }
+        Some(b'[') => {
+            for value in serde_json::from_str::<Vec<&RawValue>>(json).unwrap_or_default() {
+                warn_about_duplicates(value.get(), path, depth + 1, warnings);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// The fields of an object in their order, each with its last value.
+#[derive(Default)]
+pub(super) struct Fields<'a> {
+    pub(super) values: IndexMap<String, &'a RawValue>,
+    duplicates: Vec<String>,
+}
+
+impl Fields<'_> {
+    pub(super) fn parse(json: &str) -> serde_json::Result<Fields<'_>> {
+        let mut parser = serde_json::Deserializer::from_str(json);
+        let fields = parser.deserialize_map(Fields::default())?;
+        parser.end().map(|()| fields)
+    }
+}
+
+impl<'de> Visitor<'de> for Fields<'de> {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some((name, value)) = map.next_entry::<String, _>()? {
+            if self.values.contains_key(&name) {
+                self.duplicates.push(name.clone());
+            }
+            self.values.insert(name, value);
+        }
+        Ok(self)
+    }
+}

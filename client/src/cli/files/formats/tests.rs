@@ -1,0 +1,269 @@
+//! Tests of the file formats, with files as people write and save them.
+
+use super::*;
+use crate::cli::files::value::json_item;
+use proptest::collection::{btree_map, vec};
+use proptest::prelude::*;
+use serde_json::Value;
+
+fn values(name: &str, text: &str) -> anyhow::Result<String> {
+    let all = read(text.as_bytes(), Path::new(name), None, false)?.items;
+    let line = |item: &Item| format!("{}={}", item.key, value_json(item));
+    Ok(all.iter().map(line).collect::<Vec<_>>().join(" "))
+}
+
+#[test]
+fn files_are_read_as_people_save_them() {
+    for (text, expected) in [
+        (
+            "# settings\nexport PORT=80\r\nNAME = \"a \\\"b\\\"\\nc\"   # more\n\nEMPTY=\nLONG='x\n# y'\nLAST=a#b # c",
+            r#"PORT="80" NAME="a \"b\"\nc" EMPTY="" LONG="x\n# y" LAST="a#b""#,
+        ),
+        ("# settings\rA=1\t# one\rdb.dir=C:\\users\\me", r#"A="1" db.dir="C:\\users\\me""#),
+        ("{\"a\": 1.0,\n \"b/c\": {\n \"d\": 1\n}, \"e\": [1, 2]}", r#"a=1.0 b/c={"d":1} e=[1, 2]"#),
+        ("{\"key\":\"a\",\"value\":1}\n{\"key\":\"b\",\"value\":2}\n", "a=1 b=2"),
+        (
+            r#"[{"key":"db/host","flags":0,"value":"ZGI="},{"key":"db/","flags":0,"value":""}]"#,
+            r#"db/host="db" db/="""#,
+        ),
+        (r#"[{"Key":"a","Flags":0,"Value":null,"LockIndex":0}]"#, r#"a="""#),
+        (
+            r#"{"header":{"cluster_id":1,"revision":2},"kvs":[{"key":"YQ==","value":"/w=="}],"count":1}"#,
+            r#"a="/w==""#,
+        ),
+    ] {
+        assert_eq!(values("-", text).unwrap(), expected, "{text}");
+    }
+}
+
+#[test]
+fn a_file_that_would_be_misread_is_rejected_with_the_reason() {
+    for (name, text, why) in [
+        ("-", "a\nb", "line 1 is not"),
+        ("-", "a=1\r\nb='x\ny", "line 2 begins a quote"),
+        ("-", "a='it'\\''s'", "text after the closing quote"),
+        ("-", "url:http://db?a=b", "line 1 is not"),
+        ("-", "url=jdbc\\:db", "Java properties"),
+        ("-", "list=a,\\\nb=c", "continues"),
+        ("app.properties", "a=\\u12", "Java properties"),
+        ("app.toml", "a = 1\nb = c", "line 2"),
+        ("app.toml", "a = nan", "nan"),
+        ("-", "[server]\nhost=db", "INI"),
+        ("-", "a: 1\n---\na: 2", "document"),
+        ("-", "a: 1\na: 2", "duplicate"),
+        ("-", "a: !secret b", "tag"),
+        ("a.yaml", "- a", "mapping"),
+        ("a.json", "error: refused", "not a JSON object"),
+        ("a.json", "// note\n{}", "not a JSON object"),
+        ("a.json", "[1]", "not a JSON object"),
+        ("a.yaml", "[1]", "mapping"),
+        ("a.yml", "a: 1\n---\na: 2", "line 2 starts a second YAML document"),
+        ("-", "apiVersion: v1\nkind: ConfigMap\nmetadata: {}", "--format yaml"),
+        ("-", "<a b=\"c\"/>", "XML"),
+        ("-", "{\"a\":", "not a JSON object"),
+        ("-", r#"{"key":"a","value":1}"#, "--format items"),
+        ("-", r#"{"key":"a","revision":1,"create_revision":1,"version":1}"#, "no value"),
+        ("-", r#"{"key":"a","value":1,"content_type":"a/b","revision":1}"#, "must be a string"),
+        ("-", r#"{"key":"a","key_base64":"/w==","value":1,"revision":1}"#, "key_base64"),
+        ("-", r#"[{"key":"a","value":"YQ=="}]"#, "JSON array"),
+        ("-", r#"[{"key":"a","flags":0,"value":"?"}]"#, "base64"),
+        (
+            "-",
+            r#"{"header":{"cluster_id":1},"kvs":[{"key":"YQ==","value":"YQ=="}],"more":true}"#,
+            "incomplete",
+        ),
+        ("-", r#"{"header":{"cluster_id":1},"kvs":[{"key":"YQ=="}]}"#, "--keys-only"),
+        ("-", r#"{"header":{"cluster_id":1}}"#, "no values"),
+        ("-", r#"{"action":"get","node":{}}"#, "etcd v2"),
+        ("-", r#"{"request_id":"","lease_duration":0,"data":{}}"#, "Vault"),
+        ("-", r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{}}"#, "Kubernetes"),
+        ("-", r#"{"Parameters":[{"Name":"a","Value":"b"}]}"#, "AWS"),
+        ("-", r#"{"items":[{"key":"a","value":1}],"more":false,"revision":1}"#, "list of items"),
+    ] {
+        let result = values(name, text);
+        assert!(result.as_ref().is_err_and(|error| format!("{error:#}").contains(why)), "{text}: {result:?}");
+    }
+}
+
+#[test]
+fn an_edited_item_wins_over_its_exact_text() {
+    let line = |value| format!(r#"{{"key":"a","value":{value},"revision":1,"value_text":"[\n1]"}}"#);
+    assert_eq!(values("-", &line("[ 1]")).unwrap(), "a=[\n1]");
+    assert_eq!(values("-", &line("[ 2]")).unwrap(), "a=[ 2]");
+}
+
+#[test]
+fn documents_keep_their_meaning() {
+    for (name, text, expected) in [
+        ("-", "country: no\nv: 1.10\nzip: 01234\nt: 12:30\n", r#"country="no" v=1.10 zip="01234" t="12:30""#),
+        (
+            "-",
+            "id: 123456789012345678901234567890\n404: ~\non: true",
+            "id=123456789012345678901234567890 404=null on=true",
+        ),
+        ("a.yml", "a: &a {x: 1, y: 1}\nb:\n  <<: *a\n  y: 2", r#"a={"x":1,"y":1} b={"y":2,"x":1}"#),
+        ("-", "---\na: |\n  x\n  y\nb: !!str 1\nd: !!int 2", r#"a="x\ny\n" b="1" d=2"#),
+        ("a.yaml", "a: 1\n---\n", "a=1"),
+        ("a.yaml", "# nothing\n", ""),
+        ("a.toml", r#"{"a": 1}"#, "a=1"),
+        ("a.toml", r#"["tool"]"#, "tool={}"),
+        ("-", "ports = [1, 2]\nday = 2026-01-02", r#"ports=[1,2] day="2026-01-02""#),
+        ("-", "[server]\nport=80", r#"server={"port":80}"#),
+        ("-", "PORT=80\nLIST=[1]", r#"PORT="80" LIST="[1]""#),
+        ("a.conf", "db.v = 1.10", r#"db.v="1.10""#),
+        (".env.local", "port = 80", r#"port="80""#),
+        (
+            "a.properties",
+            "# C:\\users\n! x\na\\ b : \"q\" # r\nc d,\\\n  e\nf\ng=h\\",
+            r#"a b="\"q\" # r" c="d,e" f="" g="h""#,
+        ),
+        ("a.properties", r"a=\u00e9é\uD83D\uDE00\\uD83D", r#"a="éé😀\\uD83D""#),
+    ] {
+        assert_eq!(
+            values(name, text).map_err(|error| format!("{error:#}")).as_deref(),
+            Ok(expected),
+            "{text}"
+        );
+    }
+    let latin1 = read(&b"a=caf\xe9"[..], Path::new("a.properties"), None, false).unwrap();
+    assert_eq!(value_json(&latin1.items[0]), r#""café""#);
+}
+
+#[test]
+fn a_warning_names_each_entry_that_changes_its_meaning() {
+    for (name, text, expected) in [
+        ("a.yaml", "a: {ip: 10.0.0.1, mode: 0440, none: 0, port: 80, tag: '0440', v: 1.10}", &["a/mode"][..]),
+        ("a.yaml", "a:\n- 22:22\n- 8080:80\n- {b: [x, 1:30.5]}", &["a[0]", "a[2]/b[1]"]),
+        ("a.yaml", "on: push\nx: &x No\ny: *x\nz: !!str yes\nw: \"on\"", &["on", "x"]),
+        ("a.yaml", "a: 0X1F\nb: 1_0e3\nc: 0x1F\nd: 1.2.3\ne: .git", &["a", "b"]),
+        ("a.yaml", "day: 2026-01-02\nid: 2026-01-02-a", &["day"]),
+        ("a.yaml", "a: {k8s.io/class: x}\nb: [{c/d: 1}]", &["a/k8s.io/class"]),
+        ("a.toml", "[a]\n'b/c' = 1\nday = 2026-01-02", &["a/day", "a/b/c"]),
+        ("a.properties", "a=1\n#---\nb=2\n# ---\nc/d=1", &["b", "c/d", "c/d"]),
+    ] {
+        let warnings = read(text.as_bytes(), Path::new(name), None, true).unwrap().warnings;
+        assert_eq!(warnings.into_values().flatten().collect::<Vec<_>>(), expected, "{text}");
+    }
+}
+
+#[test]
+fn flattened_keys_become_variables() {
+    let items = |text: &str| read(text.as_bytes(), Path::new("a.yaml"), None, true).unwrap().items;
+    let text = write(&items("db: {hash: $2b, key: a==, pool-size: 5}"), FileFormat::Env, true).unwrap();
+    assert_eq!(text, "DB_HASH='$2b'\nDB_KEY=a==\nDB_POOL_SIZE=5\n");
+    assert!(write(&items("a: {b: 1}\na_b: 2"), FileFormat::Env, true).is_err());
+}
+
+#[test]
+fn size_depth_and_expansion_are_limited() {
+    let doubling: String = (1..40).map(|n| format!("a{n}: &a{n} [*a{0}, *a{0}]\n", n - 1)).collect();
+    let deep = "[".repeat(10_000) + &"]".repeat(10_000);
+    for (name, text) in [
+        ("a.yaml", format!("a0: &a0 x\n{doubling}")),
+        ("a.yaml", format!("a: &a {}\nb: [{}]", "x".repeat(100_000), "*a,".repeat(1_000))),
+        ("a.yaml", format!("a: {deep}")),
+        ("a.toml", format!("a = {deep}")),
+        ("a.toml", format!("{}a = 1", "a.".repeat(10_000))),
+    ] {
+        let error = format!("{:#}", values(name, &text).map(drop).unwrap_err());
+        assert!(["limit", "Limit", "too large", "depth"].iter().any(|word| error.contains(word)), "{error}");
+    }
+    let endless = read(std::io::repeat(b'#'), Path::new("a.toml"), None, false);
+    assert!(endless.is_err_and(|error| error.to_string().contains("16 MiB")));
+}
+
+#[test]
+fn numbers_keep_their_digits_and_edits_are_noticed() {
+    let items = |text: &str| read(text.as_bytes(), Path::new("a.yaml"), None, false).unwrap().items;
+    let text = "a:\n  - 3.10\n  - 123456789012345678901234567890\n";
+    assert_eq!(write(&items(text), FileFormat::Yaml, false).unwrap(), text);
+    assert!(write(&items(text), FileFormat::Toml, false).is_err());
+    assert!(!is_export_of(&items(&text.replace("3.10", "3.1"))[0], &items(text)[0], FileFormat::Yaml));
+    assert_eq!(
+        write(&items("a: 0.9318983002724989"), FileFormat::Toml, false).unwrap(),
+        "a = 0.9318983002724989\n"
+    );
+}
+
+fn any_text() -> impl Strategy<Value = String> {
+    prop_oneof![
+        "(?s).{0,8}",
+        r#"[ \n\r\t#:=!$'"\\a0./-]{0,6}"#,
+        "no|~|null|true|1e3|0x1F|010|1_0|<<|---|(word ){30}"
+    ]
+}
+
+fn any_value() -> impl Strategy<Value = Value> {
+    let scalar = prop_oneof![
+        any_text().prop_map(Value::from),
+        any::<i64>().prop_map(Value::from),
+        any::<bool>().prop_map(Value::from),
+        any::<i16>().prop_map(|n| Value::from(f64::from(n) / 8.0))
+    ];
+    scalar.prop_recursive(3, 12, 3, |inner| {
+        prop_oneof![
+            vec(inner.clone(), 0..3).prop_map(Value::from),
+            btree_map(any_text(), inner, 0..3).prop_map(Value::from_iter)
+        ]
+    })
+}
+
+/// Writes a file, saves it in several ways, and checks that each reads back as `fields`.
+fn round_trip<V: serde::Serialize>(fields: &BTreeMap<String, V>, format: FileFormat, nested: bool) {
+    let item =
+        |(key, value): (&String, &V)| json_item(key.clone(), serde_json::value::to_raw_value(value).unwrap());
+    let text = write(&fields.iter().map(item).collect::<Vec<_>>(), format, nested).unwrap();
+    let windows = format!("{BYTE_ORDER_MARK}{}", text.replace('\n', "\r\n"));
+    let [little, big] = [u16::to_le_bytes, u16::to_be_bytes]
+        .map(|bytes| windows.encode_utf16().flat_map(bytes).collect::<Vec<u8>>());
+    for saved in [text.as_bytes(), windows.as_bytes(), &little, &big] {
+        let found = read(saved, Path::new("-"), Some(format), nested)
+            .unwrap_or_else(|error| panic!("{text:?}: {error:#}"));
+        let found: Value =
+            found.items.iter().map(|item| (item.key.clone(), item.json::<Value>().unwrap())).collect();
+        assert_eq!(found, serde_json::json!(fields), "{format:?}: {text:?}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn typed_formats_round_trip(fields in btree_map(any_text(), any_value(), 0..5)) {
+        for format in [FileFormat::Json, FileFormat::Items, FileFormat::Yaml, FileFormat::Toml] {
+            round_trip(&fields, format, false);
+        }
+    }
+
+    #[test]
+    fn properties_round_trip(fields in btree_map(any_text(), any_text(), 0..5)) {
+        round_trip(&fields, FileFormat::Properties, false);
+    }
+
+    #[test]
+    fn env_round_trips(fields in btree_map("[A-Z_][a-z0-9]{0,4}", any_text(), 0..5)) {
+        round_trip(&fields, FileFormat::Env, false);
+    }
+
+    #[test]
+    fn flattening_undoes_nesting(fields in btree_map("([ab]?/){0,3}[xy]", any_text(), 0..8)) {
+        for format in [FileFormat::Json, FileFormat::Yaml, FileFormat::Toml, FileFormat::Properties] {
+            round_trip(&fields, format, true);
+        }
+    }
+}
+
+#[test]
+fn many_warnings_below_a_long_name_do_not_repeat_it() {
+    let name = "é".repeat(10_000);
+    for (file, text) in [
+        ("a.yaml", format!("? {name}\n: [{}]", "no, ".repeat(100))),
+        ("a.toml", format!("'{name}' = [{}]", "2027-01-01, ".repeat(100))),
+        ("a.json", format!(r#"{{"{name}": {{{} "a": 1}}}}"#, r#""a": 1, "#.repeat(100))),
+    ] {
+        let paths = Vec::from_iter(
+            read(text.as_bytes(), Path::new(file), None, false).unwrap().warnings.into_values().flatten(),
+        );
+        assert!(paths.len() == 100 && paths.iter().all(|path| path.len() < 2 * PATH_BYTES_MAX), "{file}");
+    }
+}

@@ -1,0 +1,163 @@
+//! The input of `apply`, `import` and `diff --file`: a file or a directory, with its overlays.
+
+mod blank;
+mod directory;
+#[cfg(test)]
+mod tests;
+mod unfinished;
+
+pub(in crate::cli) use blank::blank_overlay_hazard;
+pub(in crate::cli) use unfinished::replaces_plaintext;
+
+use super::exclude::Exclusions;
+use super::formats::{self, Parsed};
+use super::input;
+use crate::cli::args::{FileFormat, Hazard, SourceArgs};
+use crate::cli::error::CliError;
+use crate::is_stdout;
+use std::path::{Path, PathBuf};
+
+/// The treatment of keys that are not in the file, and of keys with a lease.
+#[derive(Clone, Copy)]
+pub(in crate::cli) struct Mode {
+    /// Whether keys that are not in the file are deleted.
+    pub(in crate::cli) prune: bool,
+    pub(in crate::cli) leased: Leased,
+    /// Whether errors must not quote the file.
+    pub(in crate::cli) hide_values: bool,
+}
+
+/// The treatment of keys with a lease or a TTL.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::cli) enum Leased {
+    /// They are written and pruned like other keys.
+    Included,
+    /// They are not pruned, and the file's entries that had a lease are left out.
+    Skipped,
+    /// They are not written either.
+    Untouched,
+}
+
+impl Mode {
+    pub(in crate::cli) const APPLY: Mode =
+        Mode { prune: true, leased: Leased::Untouched, hide_values: false };
+}
+
+/// The merged contents of all files.
+pub(in crate::cli) struct Source {
+    pub(in crate::cli) parsed: Parsed,
+    pub(in crate::cli) is_directory: bool,
+    pub(in crate::cli) hazards: Vec<(Hazard, String)>,
+    pub(in crate::cli) blank_overlays: Vec<PathBuf>,
+}
+
+/// The contents of one file or directory.
+struct Layer {
+    parsed: Parsed,
+    /// Whether it is [blank](blank::is_blank).
+    is_blank: bool,
+}
+
+/// Reads the files, and merges each over those before it.
+pub(in crate::cli) fn read(
+    files: &[PathBuf],
+    args: &SourceArgs,
+    excluded: &Exclusions,
+    mode: Mode,
+) -> Result<Source, CliError> {
+    let is_dir = |path: &PathBuf| !is_stdout(path) && path.is_dir();
+    let (is_directory, mut hazards) = (files.iter().any(is_dir), Vec::new());
+    if is_directory && (args.format.is_some() || args.flatten) {
+        return Err(CliError::Usage(
+            "the files of a directory are stored unchanged, without --format or --flatten".to_owned(),
+        ));
+    }
+    let mut read_layer = |path: &PathBuf| {
+        if is_directory {
+            let parsed = directory::read(path, excluded, &mut hazards)
+                .map_err(|error| invalid(path, &error, false))?;
+            Ok(Layer { is_blank: parsed.items.is_empty(), parsed })
+        } else {
+            read_file(path, args, mode, &mut hazards)
+        }
+    };
+
+    let (base, overlays) = files.split_first().expect("the arguments require a file");
+    let mut parsed = read_layer(base)?.parsed;
+    let is_base_empty = parsed.items.is_empty();
+    let mut blank_overlays = Vec::new();
+    for path in overlays {
+        let Layer { parsed: overlay, is_blank } = read_layer(path)?;
+        if is_blank {
+            blank_overlays.push(path.clone());
+        }
+        if overlay.items.is_empty() {
+            parsed.warnings.entry("this overlay has no keys").or_default().push(path.display().to_string());
+        } else {
+            parsed = formats::merge(parsed, overlay).map_err(|error| invalid(path, &error, false))?;
+        }
+    }
+
+    if is_base_empty || parsed.items.is_empty() {
+        if mode.prune && mode.leased != Leased::Untouched {
+            return Err(CliError::Usage(
+                "the file has no keys, so --prune would delete everything".to_owned(),
+            ));
+        }
+        hazards.push((Hazard::EmptyFile, "the file has no keys".to_owned()));
+    }
+    let parsed = parsed.finish(args.flatten).map_err(|error| invalid(base, &error, mode.hide_values))?;
+    Ok(Source { parsed, is_directory, hazards, blank_overlays })
+}
+
+fn read_file(
+    file: &Path,
+    args: &SourceArgs,
+    mode: Mode,
+    hazards: &mut Vec<(Hazard, String)>,
+) -> Result<Layer, CliError> {
+    let name = name_of(file);
+    let opened =
+        input::open(file).map_err(|error| CliError::Usage(format!("cannot read {name}: {error}")))?;
+    let text = formats::decode(opened, file, args.format).map_err(|error| invalid(file, &error, false))?;
+    let found = unfinished::find(&text).map(|(hazard, why)| (hazard, format!("{name}: {why}")));
+    let parsed = formats::parse(&text, file, args.format).map_err(|error| match &found {
+        Some((_, why)) => CliError::Usage(why.clone()),
+        None => invalid(file, &error, mode.hide_values),
+    })?;
+    hazards.extend(found);
+    // The output of a failed command, such as `error: connection refused`, is valid YAML too.
+    if mode.prune
+        && parsed.format == FileFormat::Yaml
+        && args.format.or(formats::by_name(file)) != Some(parsed.format)
+    {
+        let when = if mode.leased == Leased::Untouched { "" } else { "with --prune, " };
+        return Err(CliError::Usage(format!(
+            "{name} looks like YAML; {when}confirm that with --format yaml"
+        )));
+    }
+    Ok(Layer { parsed, is_blank: blank::is_blank(&text) })
+}
+
+fn name_of(file: &Path) -> std::path::Display<'_> {
+    if is_stdout(file) { Path::new("standard input") } else { file }.display()
+}
+
+fn invalid(file: &Path, error: &anyhow::Error, hide_values: bool) -> CliError {
+    CliError::Usage(format!("{}: {}", name_of(file), describe(error, hide_values)))
+}
+
+/// Describes an error in a file. Parsers quote what they reject, so with `hide_values` only the line's number
+/// is kept.
+fn describe(error: &anyhow::Error, hide_values: bool) -> String {
+    let text = format!("{error:#}");
+    if !hide_values {
+        return text;
+    }
+    let numbers = text
+        .split("line ")
+        .skip(1)
+        .filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok());
+    let place = numbers.last().map(|line: u64| format!(" at line {line}")).unwrap_or_default();
+    format!("the file is invalid{place}; run without --hide-values to see why")
+}

@@ -1,0 +1,209 @@
+//! Tests of the guards against files that would delete, replace or reveal keys by mistake.
+
+use super::*;
+use crate::cli::files::value::json_item;
+use crate::cli::requests::batch::Change;
+use crate::cli::requests::keys::Items;
+use balsa_wire::kv::Item;
+use serde_json::value::RawValue;
+use std::fs;
+use std::os::unix::fs::symlink;
+use tempfile::TempDir;
+
+const IMPORT: Mode = Mode { prune: false, leased: Leased::Included, hide_values: false };
+const PRUNE: Mode = Mode { prune: true, ..IMPORT };
+const NO_FLAGS: SourceArgs = SourceArgs { format: None, plain: false, flatten: false, exclude: Vec::new() };
+const ONE_KEY: (&str, &str) = ("a.json", r#"{"a":1}"#);
+
+fn directory_with(files: &[(&str, &str)]) -> TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    for (name, text) in files {
+        let path = directory.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+    directory
+}
+
+fn read_paths(paths: &[PathBuf], args: &SourceArgs, mode: Mode) -> Result<Source, CliError> {
+    read(paths, args, &Exclusions::new("app/", &args.exclude).unwrap(), mode)
+}
+
+/// Reads the first file, with the others as its overlays.
+fn read_files(files: &[(&str, &str)], args: &SourceArgs, mode: Mode) -> Result<Source, CliError> {
+    let directory = directory_with(files);
+    read_paths(&Vec::from_iter(files.iter().map(|(name, _)| directory.path().join(name))), args, mode)
+}
+
+fn read_directory(directory: &TempDir, args: &SourceArgs) -> Result<Source, CliError> {
+    read_paths(&[directory.path().to_owned()], args, Mode::APPLY)
+}
+
+/// Returns the message of an error, or an empty string after a success.
+fn error_of(result: Result<Source, CliError>) -> String {
+    result.err().map(|error| error.to_string()).unwrap_or_default()
+}
+
+fn keys_of(source: &Source) -> Vec<&str> {
+    source.parsed.items.iter().map(|item| item.key.as_str()).collect()
+}
+
+fn item(key: &str, json: &str) -> Item {
+    json_item(key.to_owned(), RawValue::from_string(json.to_owned()).unwrap())
+}
+
+#[test]
+fn an_empty_first_file_or_an_empty_result_is_a_hazard() {
+    let is_hazard = |files: &[(&str, &str)]| {
+        let source = read_files(files, &NO_FLAGS, Mode::APPLY).unwrap();
+        source.hazards.iter().any(|(hazard, _)| *hazard == Hazard::EmptyFile)
+    };
+    assert!(!is_hazard(&[ONE_KEY]));
+    assert!(is_hazard(&[("empty.json", "{}"), ONE_KEY]));
+    assert!(is_hazard(&[ONE_KEY, ("b.json", r#"{"a":null}"#)]));
+}
+
+#[test]
+fn an_empty_file_is_an_error_only_for_an_import_that_prunes() {
+    let skipping = Mode { leased: Leased::Skipped, ..PRUNE };
+    for (mode, is_accepted) in [(IMPORT, true), (Mode::APPLY, true), (PRUNE, false), (skipping, false)] {
+        assert_eq!(read_files(&[("a.json", "{}")], &NO_FLAGS, mode).is_ok(), is_accepted);
+    }
+}
+
+#[test]
+fn an_overlay_without_keys_is_skipped_and_is_blank_unless_it_has_content() {
+    for (name, text, is_blank) in [
+        ("b.conf", " \n", true),
+        ("b.yaml", "null\n", true),
+        ("b.conf", "# none\n", false),
+        ("b.json", "{}", false),
+    ] {
+        let source = read_files(&[ONE_KEY, (name, text)], &NO_FLAGS, Mode::APPLY).unwrap();
+        assert_eq!(keys_of(&source), ["a"]);
+        assert_eq!(source.blank_overlays.len(), usize::from(is_blank), "{text:?}");
+    }
+    assert!(blank::is_blank("---\n...\n"));
+}
+
+#[test]
+fn a_blank_file_may_replace_values_but_a_blank_pipe_may_not() {
+    let directory = directory_with(&[("file", "")]);
+    let file = directory.path().join("file");
+    let fifo = directory.path().join("fifo");
+    assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+
+    let is_hazard = |path: &Path, old: &str, new: &str| {
+        let change = Change { key: "a".to_owned(), old: Some(item("a", old)), new: Some(item("a", new)) };
+        blank_overlay_hazard(path, &[change]).is_some()
+    };
+    assert!(is_hazard(&file, r#"{"x":1,"y":1}"#, r#"{"x":1}"#));
+    assert!(!is_hazard(&file, "1", "2"));
+    assert!(is_hazard(&fifo, "1", "2"));
+    assert!(is_hazard(Path::new("-"), "1", "2"));
+
+    // Neither an empty value nor an unchanged field is a loss.
+    assert!(!is_hazard(&fifo, r#""""#, "2"));
+    assert!(!is_hazard(&fifo, r#"{"x":1}"#, r#"{"x":1,"y":1}"#));
+}
+
+#[test]
+fn text_that_merely_looks_like_yaml_prunes_nothing() {
+    let yaml = SourceArgs { format: Some(FileFormat::Yaml), ..NO_FLAGS };
+    let failure = ("a.conf", "error: refused\n");
+    assert!(error_of(read_files(&[failure], &NO_FLAGS, PRUNE)).contains("looks like YAML"));
+
+    assert!(read_files(&[failure], &NO_FLAGS, IMPORT).is_ok());
+    assert!(read_files(&[failure], &yaml, PRUNE).is_ok());
+    assert!(read_files(&[("a.yaml", failure.1)], &NO_FLAGS, PRUNE).is_ok());
+    assert!(read_files(&[("a.conf", "A=1\n")], &NO_FLAGS, PRUNE).is_ok());
+}
+
+#[test]
+fn an_error_quotes_the_file_only_if_values_may_be_shown() {
+    for hide_values in [false, true] {
+        let mode = Mode { hide_values, ..IMPORT };
+        let error = error_of(read_files(&[("a.toml", "secret = nan")], &NO_FLAGS, mode));
+        assert_eq!(error.contains("`secret`"), !hide_values, "{error}");
+    }
+}
+
+#[test]
+fn a_directory_is_neither_converted_nor_merged_with_a_file() {
+    let directory = directory_with(&[ONE_KEY]);
+    assert!(read_directory(&directory, &NO_FLAGS).is_ok());
+    assert!(read_directory(&directory, &SourceArgs { flatten: true, ..NO_FLAGS }).is_err());
+    assert!(read_directory(&directory, &SourceArgs { format: Some(FileFormat::Json), ..NO_FLAGS }).is_err());
+
+    let paths = [directory.path().to_owned(), directory.path().join(ONE_KEY.0)];
+    assert!(error_of(read_paths(&paths, &NO_FLAGS, Mode::APPLY)).contains("cannot be merged"));
+}
+
+#[test]
+fn neither_a_directory_nor_a_link_in_it_reveals_private_files() {
+    let outside = directory_with(&[("file", "1")]);
+    let directory =
+        directory_with(&[("public", "1"), ("secret", "1"), (".git/config", "1"), (".balsa/prefix", "1")]);
+    let args = SourceArgs { exclude: vec!["secret".to_owned()], ..NO_FLAGS };
+    assert_eq!(keys_of(&read_directory(&directory, &args).unwrap()), ["public"]);
+
+    let link = directory.path().join("link");
+    for (target, why) in [
+        (outside.path().join("file"), "links out of"),
+        (directory.path().join(".git/config"), "links out of"),
+        (directory.path().join("secret"), "links to an excluded file"),
+    ] {
+        symlink(&target, &link).unwrap();
+        assert!(error_of(read_directory(&directory, &args)).contains(why), "{target:?}");
+        fs::remove_file(&link).unwrap();
+    }
+}
+
+#[test]
+fn a_directory_may_reach_the_size_limit_but_not_exceed_it() {
+    // The large file is sparse, and is never read: the check after that of the size rejects the link to it.
+    let outside = tempfile::NamedTempFile::new().unwrap();
+    let directory = directory_with(&[("a", "1")]);
+    symlink(outside.path(), directory.path().join("b")).unwrap();
+
+    for (bytes, why) in [((256 << 20) - 1, "links out of"), (256 << 20, "limit of 256 MiB")] {
+        outside.as_file().set_len(bytes).unwrap();
+        assert!(error_of(read_directory(&directory, &NO_FLAGS)).contains(why), "{bytes}");
+    }
+}
+
+#[test]
+fn a_file_is_unfinished_only_if_it_has_both_signs() {
+    for (text, expected) in [
+        ("<<<<<<< a\n>>>>>>> b", Some(Hazard::ConflictMarkers)),
+        ("<<<<<<< a\n", None),
+        (">>>>>>> b\n<<<<<<< a", None),
+        ("a: ENC[AES256_GCM,data:x]\nsops: {}", Some(Hazard::Encrypted)),
+        ("a: ENC[AES256_GCM,data:x]", None),
+        ("sops: {}", None),
+    ] {
+        assert_eq!(unfinished::find(text).map(|(hazard, _)| hazard), expected, "{text}");
+    }
+}
+
+#[test]
+fn ciphertext_is_a_hazard_only_where_it_replaces_plaintext() {
+    const ENCRYPTED: &str = r#""ENC[AES256_GCM,data:x]""#;
+    let items = |all: &[(&str, &str)]| -> Items {
+        all.iter().map(|(key, json)| ((*key).to_owned(), item(key, json))).collect()
+    };
+    let replaces =
+        |now: &[(&str, &str)], wanted: &[(&str, &str)]| replaces_plaintext(&items(now), &items(wanted));
+
+    assert!(replaces(&[("a", "1")], &[("a", ENCRYPTED)]));
+    assert!(!replaces(&[("a", ENCRYPTED)], &[("a", ENCRYPTED)]));
+    assert!(!replaces(&[("a", "null")], &[("a", ENCRYPTED)]));
+    assert!(!replaces(&[("a", "1")], &[("a", "2"), ("b", ENCRYPTED)]));
+
+    // A deleted key counts only beside a new encrypted one.
+    assert!(replaces(&[("a", "1")], &[("b", ENCRYPTED)]));
+    assert!(!replaces(&[("a", "1")], &[("b", "1")]));
+    assert!(!replaces(&[("a", "1"), ("b", ENCRYPTED)], &[("b", ENCRYPTED)]));
+    assert!(!replaces(&[("sops/mac", "1")], &[("b", ENCRYPTED)]));
+    assert!(!replaces(&[("sops_mac", "1")], &[("b", ENCRYPTED)]));
+}

@@ -1,0 +1,101 @@
+//! Commands that are printed to standard error for the user to paste.
+
+use super::Output;
+use crate::Client;
+use crate::cli::connection::Connection;
+use balsa_wire::revisions::Revisions;
+
+/// The command that reverts an operation.
+#[derive(Clone, Copy)]
+pub(in crate::cli) struct UndoHint<'a> {
+    pub(in crate::cli) client: &'a Client,
+    pub(in crate::cli) output: &'a Output,
+    pub(in crate::cli) prefix: &'a str,
+    /// Whether the command must fail instead of leaving some keys alone.
+    pub(in crate::cli) all_or_nothing: bool,
+}
+
+impl<'a> UndoHint<'a> {
+    pub(in crate::cli) fn new(client: &'a Client, output: &'a Output, prefix: &'a str) -> UndoHint<'a> {
+        UndoHint { client, output, prefix, all_or_nothing: false }
+    }
+
+    /// Prints the command that reverts exactly `revisions`, if there are any.
+    pub(in crate::cli) fn print(self, purpose: &str, revisions: &Revisions) {
+        if !revisions.is_empty() {
+            let cluster = self.client.transport().reached_cluster.get();
+            let cluster = cluster.map(|id| format!(" --cluster {id}")).unwrap_or_default();
+            let prefix = prefix_option(self.output, self.prefix);
+            let whole = if self.all_or_nothing { " --all-or-nothing" } else { "" };
+            suggest(self.output, purpose, &format!("undo --revision {revisions}{prefix}{cluster}{whole}"));
+        }
+    }
+
+    /// Prints how to revert an operation that ended early. `is_known` is false if it may have written further
+    /// revisions.
+    pub(in crate::cli) fn print_for_part(self, revisions: &Revisions, is_known: bool) {
+        self.print("to undo the finished part", revisions);
+        if !is_known {
+            let command = format!("history --limit 20{}", prefix_option(self.output, self.prefix));
+            suggest(self.output, "more may have been changed; to find those revisions", &command);
+        }
+    }
+}
+
+/// Prints the command that saves the keys of `revision` without writing to the cluster.
+pub(in crate::cli) fn how_to_export(output: &Output, prefix: &str, revision: u64) {
+    let command = format!(
+        "export {} keys-{revision}.jsonl --format items --at {revision}",
+        quoted(printable(output, prefix))
+    );
+    suggest(
+        output,
+        &format!("to save the keys as they were at revision {revision}, without any later write"),
+        &command,
+    );
+}
+
+/// Prints the command that lists a folder, now or at a revision.
+pub(in crate::cli) fn how_to_list(output: &Output, folder: &str, revision: Option<u64>) {
+    // `ls` would take such a name for a flag.
+    if folder.starts_with('-') {
+        return;
+    }
+
+    let at = revision.map(|revision| format!(" --at {revision}")).unwrap_or_default();
+    suggest(output, "to list this folder", &format!("ls {}{at}", quoted(printable(output, folder))));
+}
+
+/// Returns ` --prefix PREFIX`, or nothing for an empty prefix.
+pub(in crate::cli) fn prefix_option(output: &Output, prefix: &str) -> String {
+    match printable(output, prefix) {
+        "" => String::new(),
+        prefix if prefix.starts_with('-') => format!(" --prefix={}", quoted(prefix)),
+        prefix => format!(" --prefix {}", quoted(prefix)),
+    }
+}
+
+/// Prints a command, with the flags that make it reach the same cluster.
+pub(in crate::cli) fn suggest(output: &Output, purpose: &str, command: &str) {
+    let connection = Connection::current();
+    let context = connection.and_then(|it| it.context.as_ref()).map(|name| format!(" --context {name}"));
+    let endpoints = connection
+        .and_then(Connection::explicit_endpoints)
+        .map(|list| format!(" --endpoints {}", quoted(list)));
+    output.note(&format!(
+        "{purpose}, run: balsa {command}{}{}",
+        context.unwrap_or_default(),
+        endpoints.unwrap_or_default()
+    ));
+}
+
+/// Cuts a prefix before the first character that a terminal would not show as it is. The shorter prefix
+/// covers the same keys.
+fn printable<'a>(output: &Output, prefix: &'a str) -> &'a str {
+    let is_changed = |sign: char| sign.is_control() || output.escaped(&sign.to_string()) != sign.to_string();
+    prefix.split(is_changed).next().unwrap_or_default()
+}
+
+pub(in crate::cli) fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "'\\''"))
+}

@@ -1,0 +1,203 @@
+//! The supervisor of the commands that `lock`, `elect`, `sync`, `exec` and `register` run.
+//!
+//! A command inherits the connection of this process, gets the signals that this process gets, and does not
+//! outlive it.
+
+use super::signals::{Received, Signals};
+use super::zombies::{Awaited, has_only_zombies};
+use crate::cli::connection;
+use crate::cli::error::CliError;
+use rustix::process::{self, Pid, Signal};
+use std::os::unix::process::ExitStatusExt;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+use tokio::process::{Child, Command};
+
+/// The environment variable that passes the fencing token to the child command.
+pub(in crate::cli) const TOKEN_VARIABLE: &str = "BALSA_LOCK_TOKEN";
+/// How often to check whether the command's process group has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Shells report a process that was killed by a signal with this exit code plus the signal number.
+const SIGNAL_EXIT_BASE: i32 = 128;
+/// A script that waits for the end of its input, and then stops the process or group `$1` within `$2`
+/// seconds.
+const GUARD: &str =
+    r#"trap '' HUP INT QUIT TERM; read _; kill -s TERM -- "$1" && sleep "$2"; kill -s KILL -- "$1""#;
+
+/// A running command. It is killed if it is dropped.
+pub(in crate::cli) struct ChildProcess {
+    child: Child,
+    pid: Pid,
+    has_group: bool,
+    /// Whether it was sent a signal that ends a process by default.
+    was_signalled: bool,
+    was_terminated: bool,
+    was_asked_to_stop: bool,
+    _awaited: Awaited,
+    /// A shell that stops the command with its descendants if this process is killed. Without a shell, the
+    /// kernel sends SIGTERM to the command alone.
+    _guard: Option<Child>,
+}
+
+impl ChildProcess {
+    /// Starts a command. With a process group of its own, its descendants can be stopped with it, but it
+    /// loses the terminal's input and signals. If this process is killed, the command has `orphan_grace` to
+    /// exit.
+    pub(in crate::cli) fn start(
+        mut command: Command,
+        has_group: bool,
+        orphan_grace: Duration,
+    ) -> Result<ChildProcess, CliError> {
+        if has_group {
+            command.process_group(0);
+        }
+        ChildProcess::spawn(command, has_group, orphan_grace)
+    }
+
+    /// Starts a command in a session of its own. It has a process group, and can still read a terminal.
+    pub(in crate::cli) fn start_session(
+        mut command: Command,
+        orphan_grace: Duration,
+    ) -> Result<ChildProcess, CliError> {
+        balsa_sys::start_session(command.as_std_mut());
+        ChildProcess::spawn(command, true, orphan_grace)
+    }
+
+    fn spawn(
+        mut command: Command,
+        has_group: bool,
+        orphan_grace: Duration,
+    ) -> Result<ChildProcess, CliError> {
+        connection::pass_to(command.as_std_mut());
+        balsa_sys::tie_to_parent(command.as_std_mut());
+        let program = command.as_std().get_program().display().to_string();
+        let failed = |why: &dyn std::fmt::Display| CliError::Usage(format!("cannot run {program}: {why}"));
+        let child = command.kill_on_drop(true).spawn().map_err(|error| failed(&error))?;
+        let pid = child
+            .id()
+            .and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?))
+            .ok_or_else(|| failed(&"it has no ID"))?;
+
+        let target = if has_group { -pid.as_raw_pid() } else { pid.as_raw_pid() };
+        // Under another lock, this process is killed only when that lock has no time left.
+        let orphan_grace =
+            if std::env::var_os(TOKEN_VARIABLE).is_some() { Duration::ZERO } else { orphan_grace };
+        let mut guard = Command::new("/bin/sh");
+        guard.args([
+            "-c",
+            GUARD,
+            "balsa-guard",
+            &target.to_string(),
+            &orphan_grace.as_secs_f32().to_string(),
+        ]);
+        guard
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(0)
+            .kill_on_drop(true);
+        let guard = guard.spawn().ok();
+
+        Ok(ChildProcess {
+            _awaited: Awaited::new(guard.iter().chain([&child]).filter_map(Child::id).collect()),
+            child,
+            pid,
+            has_group,
+            was_signalled: false,
+            was_terminated: false,
+            was_asked_to_stop: false,
+            _guard: guard,
+        })
+    }
+
+    pub(in crate::cli) async fn wait(&mut self) -> Result<ExitStatus, CliError> {
+        let failed = |error| CliError::Failed(format!("cannot wait for the command: {error}"));
+        self.child.wait().await.map_err(failed)
+    }
+
+    /// Returns whether the command's exit is due to a signal, so that the processes that it leaves are not
+    /// meant to stay.
+    pub(in crate::cli) fn was_cut_short(&self, status: ExitStatus) -> bool {
+        self.was_signalled || status.signal().is_some()
+    }
+
+    /// Returns whether a signal that means "stop" was forwarded.
+    pub(in crate::cli) fn was_asked_to_stop(&self) -> bool {
+        self.was_asked_to_stop
+    }
+
+    /// Forwards a signal. Termination signals also go to the command's descendants.
+    pub(in crate::cli) fn forward(&mut self, received: Received) {
+        self.was_signalled |= received.is_fatal();
+        self.was_terminated |= received.is(Signal::TERM);
+        self.was_asked_to_stop |= received.asks_to_stop();
+        // The terminal signals all processes of this group, and a second Ctrl-C makes many programs skip
+        // their cleanup.
+        if self.has_group || !received.is_from_terminal {
+            self.send(received.number, received.asks_to_stop());
+        }
+    }
+
+    /// Sends SIGTERM to the command and its descendants, unless they have had it.
+    pub(in crate::cli) fn terminate(&mut self) {
+        if !std::mem::replace(&mut self.was_terminated, true) {
+            self.send(Signal::TERM.as_raw(), true);
+        }
+    }
+
+    /// Waits until the command and its descendants have exited, and forwards signals meanwhile. Kills them
+    /// when `kill_deadline` resolves, and then also returns `true`.
+    pub(in crate::cli) async fn finish(
+        &mut self,
+        signals: &mut Signals,
+        kill_deadline: impl Future<Output = ()>,
+    ) -> Result<(ExitStatus, bool), CliError> {
+        let (mut kill_deadline, mut exited) = (std::pin::pin!(kill_deadline), None);
+        loop {
+            match exited {
+                Some(status) if !self.has_descendants() => return Ok((status, false)),
+                // A shell's background jobs ignore SIGINT and SIGQUIT.
+                Some(_) => self.terminate(),
+                None => {}
+            }
+            tokio::select! {
+                status = self.wait(), if exited.is_none() => exited = Some(status?),
+                () = tokio::time::sleep(POLL_INTERVAL), if exited.is_some() => {}
+                received = signals.recv() => self.forward(received),
+                () = &mut kill_deadline => break,
+            }
+        }
+        self.kill();
+        Ok((self.wait().await?, true))
+    }
+
+    /// Sends SIGKILL to the command and its descendants.
+    pub(in crate::cli) fn kill(&self) {
+        self.send(Signal::KILL.as_raw(), true);
+    }
+
+    /// Returns whether the exited command has left processes in its group.
+    fn has_descendants(&self) -> bool {
+        self.has_group && process::test_kill_process_group(self.pid).is_ok() && !has_only_zombies(self.pid)
+    }
+
+    fn send(&self, signal: i32, to_descendants: bool) {
+        if self.has_group && to_descendants {
+            balsa_sys::send_signal(-self.pid.as_raw_pid(), signal);
+        } else if self.child.id().is_some() {
+            // The ID of a process that has been waited for may belong to another one by now.
+            balsa_sys::send_signal(self.pid.as_raw_pid(), signal);
+        }
+    }
+}
+
+/// Converts an exit status to the exit code that a shell would report.
+pub(in crate::cli) fn exit_code(status: ExitStatus) -> u8 {
+    let code = status.code().or_else(|| Some(SIGNAL_EXIT_BASE + status.signal()?));
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
+}
+
+/// Returns the exit code that a shell would report for a process that a signal has killed.
+pub(in crate::cli) fn by_signal(signal: Received) -> u8 {
+    exit_code(ExitStatus::from_raw(signal.number))
+}

@@ -1,0 +1,128 @@
+//! A service: the long-running command of `balsa exec` or `balsa register`, which knows nothing of Balsa.
+
+use super::child::{ChildProcess, exit_code};
+use super::signals::{Received, Signals};
+use crate::cli::args::ServiceArgs;
+use crate::cli::connection;
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+use std::pin::pin;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The variables that contain a secret of Balsa, or lead to one.
+const CREDENTIALS: [&str; 6] = [
+    "BALSA_TOKEN",
+    "BALSA_TOKEN_FILE",
+    "BALSA_CONTEXT",
+    "BALSA_CONTEXTS_FILE",
+    "BALSA_CLUSTER_KEY",
+    "BALSA_BACKUP_KEY",
+];
+/// The time that killed descendants get to release their ports. Those of a nested supervisor are in another
+/// process group, so they cannot be waited for.
+const KILL_PAUSE: Duration = Duration::from_millis(500);
+
+/// Returns the command of a service, with this process's endpoints.
+pub(in crate::cli) fn command(args: &ServiceArgs) -> Command {
+    let mut command = Command::new(&args.command[0]);
+    command.args(&args.command[1..]);
+    if !args.pass_credentials {
+        for name in CREDENTIALS {
+            command.env_remove(name);
+        }
+    }
+    connection::pass_to(&mut command);
+    command
+}
+
+/// A running service with its descendants.
+pub(in crate::cli) struct Service<'a> {
+    pub(in crate::cli) process: ChildProcess,
+    signals: &'a mut Signals,
+    kill_after: Duration,
+}
+
+/// The reason why [`Service::run_until`] has returned.
+pub(in crate::cli) enum Interruption<T> {
+    Exited,
+    /// A signal asks to stop. It has not been forwarded yet.
+    Stop(Received),
+    Done(T),
+}
+
+impl<'a> Service<'a> {
+    pub(in crate::cli) fn start(
+        mut command: Command,
+        args: &ServiceArgs,
+        signals: &'a mut Signals,
+    ) -> Result<Self, CliError> {
+        // Outside the terminal's session, nothing keeps a background job from taking the shell's input.
+        if balsa_sys::is_background_job() {
+            command.stdin(Stdio::null());
+        }
+        // The service dies at once with this process, whose own supervisor may start a replacement.
+        let process = ChildProcess::start_session(command.into(), Duration::ZERO)?;
+        Ok(Service { process, signals, kill_after: args.kill_after })
+    }
+
+    /// Runs `work` beside the service, and forwards the signals that do not ask to stop.
+    pub(in crate::cli) async fn run_until<T>(&mut self, work: impl Future<Output = T>) -> Interruption<T> {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                _ = self.process.wait() => return Interruption::Exited,
+                signal = self.signals.recv() => {
+                    if signal.asks_to_stop() {
+                        return Interruption::Stop(signal);
+                    }
+                    self.process.forward(signal);
+                }
+                done = &mut work => return Interruption::Done(done),
+            }
+        }
+    }
+
+    /// Waits until the service and its descendants have exited or were killed, and returns its exit code.
+    pub(in crate::cli) async fn finish(&mut self, output: &Output) -> Result<u8, CliError> {
+        let (status, was_killed) = self.process.finish(self.signals, sleep(self.kill_after)).await?;
+        if was_killed {
+            output.note("the command did not stop in time, so it was killed; --kill-after gives it longer");
+            sleep(KILL_PAUSE).await;
+        }
+        Ok(exit_code(status))
+    }
+}
+
+/// Reports the state of a repeated task whenever it changes.
+#[derive(Default)]
+pub(in crate::cli) struct StateLog {
+    /// The kind of the last reported state.
+    last: String,
+}
+
+impl StateLog {
+    pub(in crate::cli) fn state(&mut self, output: &Output, text: &str) {
+        self.report(output, text, text);
+    }
+
+    pub(in crate::cli) fn failure(&mut self, output: &Output, consequence: &str, error: &CliError) {
+        // The errors of one outage differ in their endpoints and causes.
+        let text = format!("warning: {consequence}: {error}");
+        self.report(output, if error.suggests_outage() { "outage" } else { &text }, &text);
+    }
+
+    /// Reports the end of the last reported state, if there is one.
+    pub(in crate::cli) fn recovery(&mut self, output: &Output, text: &str) {
+        self.report(output, "", text);
+    }
+
+    fn report(&mut self, output: &Output, kind: &str, text: &str) {
+        if self.last != kind {
+            kind.clone_into(&mut self.last);
+            output.note(&output.escaped(text));
+        }
+    }
+}

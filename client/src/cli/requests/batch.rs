@@ -1,0 +1,445 @@
+//! Multi-key writes: computes the changes between two states, and writes them in atomic batches.
+//!
+//! Every change is a compare-and-swap on the revision that was read, so a concurrent write is never
+//! overwritten. From feature level 6, a batch is a bulk write. Below, it is a transaction.
+
+use super::keys::{Items, is_same};
+use crate::cli::args::prefix::DELIMITER;
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+use crate::client::with_json;
+use crate::transport::Retry;
+use crate::{Client, WriteError};
+use balsa_wire::bulk::{self, BulkAnswer, BulkChange, BulkRequest, Unchanged};
+use balsa_wire::cluster::ClusterAnswer;
+use balsa_wire::kv::Item;
+use balsa_wire::prefixes::QuotaEffect;
+use balsa_wire::problem::Code;
+use balsa_wire::revisions::Revisions;
+use balsa_wire::txn::{Condition, KeyOp, Op, PutOp, TxnAnswer, TxnRequest};
+use balsa_wire::{base64, header};
+use reqwest::Method;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+/// How long to wait for a node to catch up before its feature level is believed, and how often to ask.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(30);
+const CATCH_UP_POLL: Duration = Duration::from_millis(50);
+
+/// The maximum number of operations, and of conditions, in one transaction.
+pub(in crate::cli) const TXN_OPS_MAX: usize = 128;
+/// The approximate total size of the values that a node with default settings accepts in one transaction.
+pub(in crate::cli) const TXN_BYTES_MAX: usize = 1 << 20;
+const OCTET_STREAM: &str = "application/octet-stream";
+
+/// A put or delete of one key.
+pub(in crate::cli) struct Change {
+    pub(in crate::cli) key: String,
+    /// The item that was read, or `None` if the key did not exist.
+    pub(in crate::cli) old: Option<Item>,
+    /// The new value, or `None` to delete the key.
+    pub(in crate::cli) new: Option<Item>,
+}
+
+impl Change {
+    /// Returns the revision that the key must still have, or 0 if it must not exist.
+    fn revision(&self) -> u64 {
+        self.old.as_ref().map_or(0, |old| old.revision)
+    }
+
+    /// Returns the lease that a put keeps.
+    fn lease(&self) -> Option<u64> {
+        self.old.as_ref()?.lease.filter(|_| self.new.is_some())
+    }
+
+    fn put(&self) -> Option<PutOp> {
+        let item = self.new.clone()?;
+        let text = item.content_type.as_ref().and_then(|_| item.json::<String>().ok());
+        Some(PutOp {
+            key: self.key.clone(),
+            value: item.value.filter(|_| item.content_type.is_none()),
+            value_base64: text.map(|text| base64::encode(text.as_bytes())).or(item.value_base64),
+            content_type: item.content_type,
+            lease: self.lease(),
+        })
+    }
+
+    pub(in crate::cli) fn value_bytes(&self) -> usize {
+        let Some(put) = self.put() else { return 0 };
+        put.value.map_or(put.value_base64.map_or(0, |text| text.len() / 4 * 3), |value| value.get().len())
+    }
+}
+
+/// Returns the puts and then the deletes that turn the current keys and values, `now`, into the desired ones,
+/// `wanted`.
+pub(in crate::cli) fn changes(mut now: Items, wanted: Items) -> Vec<Change> {
+    let mut all = Vec::new();
+    for (key, new) in wanted {
+        let old = now.remove(&key);
+        if !old.as_ref().is_some_and(|old| is_same(old, &new)) {
+            all.push(Change { key, old, new: Some(new) });
+        }
+    }
+    all.extend(now.into_iter().map(|(key, old)| Change { key, old: Some(old), new: None }));
+    all
+}
+
+/// Replaces the value of one key, unless the key has changed since `old` was read. Returns the new revision,
+/// or `None` on a conflict.
+pub(in crate::cli) async fn replace(
+    client: &Client,
+    output: &Output,
+    old: Option<&Item>,
+    new: Item,
+) -> Result<Option<u64>, WriteError> {
+    let change = Change { key: new.key.clone(), old: old.cloned(), new: Some(new) };
+    Writer { client, output, operation: None, has_bulk: false }.small(&[&change]).await
+}
+
+/// Returns whether the cluster's feature level allows bulk writes. A restarted node reports an old level
+/// until it has caught up.
+async fn has_bulk(client: &Client) -> Result<bool, CliError> {
+    let started = Instant::now();
+    loop {
+        let status: ClusterAnswer = client.read("/v1/cluster".to_owned()).await?;
+        let has_bulk = status.feature_level >= bulk::FEATURE_LEVEL;
+        if has_bulk || status.caught_up || started.elapsed() > CATCH_UP_WAIT {
+            return Ok(has_bulk);
+        }
+        tokio::time::sleep(CATCH_UP_POLL).await;
+    }
+}
+
+/// Writes batches. Each write returns its revision, or `None` if a key has changed since it was read.
+pub(in crate::cli) struct Writer<'a> {
+    pub(in crate::cli) client: &'a Client,
+    pub(in crate::cli) output: &'a Output,
+    /// The name of the command, for the audit log.
+    operation: Option<&'a str>,
+    /// Whether the cluster's feature level allows bulk writes.
+    pub(in crate::cli) has_bulk: bool,
+}
+
+impl<'a> Writer<'a> {
+    pub(in crate::cli) async fn new(
+        client: &'a Client,
+        output: &'a Output,
+        operation: &'a str,
+    ) -> Result<Writer<'a>, CliError> {
+        Ok(Writer { client, output, operation: Some(operation), has_bulk: has_bulk(client).await? })
+    }
+
+    pub(in crate::cli) fn split<'c>(&self, changes: &'c [Change]) -> VecDeque<Vec<&'c Change>> {
+        into_batches(changes, self.has_bulk)
+    }
+
+    pub(in crate::cli) async fn bulk(
+        &self,
+        part: &[&Change],
+        unchanged: Option<Unchanged>,
+    ) -> Result<Option<u64>, WriteError> {
+        let mut request = bulk_request(part);
+        request.unchanged = unchanged;
+        unless_conflict(self.post::<BulkAnswer>("/v1/bulk", &request).await.map(|done| done.revision))
+    }
+
+    /// Fails if the cluster would reject a batch for its permissions, limits or space, and returns its
+    /// effects on the quotas. A node before 0.5 cannot tell.
+    pub(in crate::cli) async fn check(&self, part: &[&Change]) -> Result<Vec<QuotaEffect>, WriteError> {
+        let mut body = bulk_request(part);
+        body.dry_run = true;
+        let request = with_json(Method::POST, "/v1/bulk".to_owned(), Retry::Idempotent, &body)?;
+        match self.client.write::<BulkAnswer>(&request).await {
+            Err(error) if matches!(error.cause().code(), Some(Code::UnknownMember | Code::NoSuchRoute)) => {
+                Ok(Vec::new())
+            }
+            checked => checked.map(|response| response.quotas),
+        }
+    }
+
+    /// Writes a batch without a bulk write.
+    pub(in crate::cli) async fn small(&self, part: &[&Change]) -> Result<Option<u64>, WriteError> {
+        let (change, mut put) = match part {
+            [change] if let Some(put) = change.put().filter(|put| put.lease.is_some()) => (change, put),
+            _ => return self.transact(part, &BTreeMap::new()).await,
+        };
+        if !put.content_type.as_deref().is_none_or(is_kept_by_put) {
+            match self.transact(part, &BTreeMap::new()).await {
+                // Fall back to a plain PUT: a transaction cannot name the private lease of a key with a TTL,
+                // or another caller's lease.
+                Err(error)
+                    if error.cause().problem().is_some_and(|problem| matches!(problem.status, 403 | 404)) => {
+                }
+                outcome => return outcome,
+            }
+            let key = self.output.escaped(&put.key);
+            self.output.note(&format!("to keep its lease, `{key}` gets the content type {OCTET_STREAM}"));
+            put.content_type = Some(OCTET_STREAM.to_owned());
+        }
+        let request = match &put.value {
+            Some(value) => self.client.put(put.key.as_str(), value),
+            None => {
+                let bytes = put.value_base64.as_deref().and_then(base64::decode).unwrap_or_default();
+                self.client.put_raw(
+                    put.key.as_str(),
+                    put.content_type.as_deref().unwrap_or(OCTET_STREAM),
+                    bytes,
+                )
+            }
+        };
+        let done = request.if_revision(change.revision()).keep_lease().send(self.operation).await;
+        unless_conflict(done.map(|done| done.revision))
+    }
+
+    /// Writes a transaction. As far as they fit, it also checks the revisions of the `other` keys.
+    pub(in crate::cli) async fn transact(
+        &self,
+        part: &[&Change],
+        other: &BTreeMap<String, u64>,
+    ) -> Result<Option<u64>, WriteError> {
+        let other = other.iter().filter(|(key, _)| part.iter().all(|change| change.key != **key));
+        let revisions = part
+            .iter()
+            .map(|change| (&change.key, change.revision()))
+            .chain(other.map(|(key, at)| (key, *at)));
+        let condition = |(key, revision): (&String, u64)| Condition {
+            key: Some(key.clone()),
+            revision: Some(revision),
+            ..Condition::default()
+        };
+        let op = |change: &&Change| {
+            change.put().map_or_else(|| Op::Delete(KeyOp { key: change.key.clone() }), Op::Put)
+        };
+        let request = TxnRequest {
+            conditions: revisions.take(TXN_OPS_MAX).map(condition).collect(),
+            then: part.iter().map(op).collect(),
+            otherwise: Vec::new(),
+        };
+        let response: TxnAnswer = self.post("/v1/txn", &request).await?;
+        Ok(response.succeeded.then_some(response.revision))
+    }
+
+    async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, WriteError> {
+        let mut request = with_json(Method::POST, path.to_owned(), Retry::Deduplicated, body)?;
+        request.headers.extend(self.operation.map(|name| (header::OPERATION, name.to_owned())));
+        self.client.write(&request).await
+    }
+}
+
+fn bulk_request(part: &[&Change]) -> BulkRequest {
+    let mut request = BulkRequest::default();
+    for change in part {
+        let (put, mut sent) = (change.put().unwrap_or_default(), BulkChange::default());
+        (sent.key, sent.revision, sent.delete) =
+            (change.key.clone(), change.revision(), change.new.is_none());
+        (sent.value, sent.value_base64, sent.content_type) = (put.value, put.value_base64, put.content_type);
+        request.changes.push(sent);
+    }
+    request
+}
+
+fn unless_conflict(written: Result<u64, WriteError>) -> Result<Option<u64>, WriteError> {
+    match written {
+        Err(error) if error.cause().code() == Some(Code::PreconditionFailed) => Ok(None),
+        written => written.map(Some),
+    }
+}
+
+/// Splits the changes into batches. A transaction has no option to keep a key's lease, so such a put then
+/// gets its own batch.
+fn into_batches(changes: &[Change], has_bulk: bool) -> VecDeque<Vec<&Change>> {
+    let (changes_max, bytes_max) =
+        if has_bulk { (bulk::CHANGES_MAX, bulk::BYTES) } else { (TXN_OPS_MAX, TXN_BYTES_MAX) };
+    let (alone, together): (Vec<&Change>, Vec<&Change>) =
+        changes.iter().partition(|change| !has_bulk && change.lease().is_some());
+    let (mut parts, mut bytes) = (VecDeque::new(), 0);
+    for change in together {
+        let content_type =
+            change.new.as_ref().and_then(|new| new.content_type.as_ref()).map_or(0, String::len);
+        let size = change.value_bytes() + if has_bulk { change.key.len() + content_type } else { 0 };
+        bytes += size;
+        match parts.back_mut() {
+            Some(part) if Vec::len(part) < changes_max && bytes <= bytes_max => part.push(change),
+            _ => {
+                bytes = size;
+                parts.push_back(vec![change]);
+            }
+        }
+    }
+    parts.extend(alone.into_iter().map(|change| vec![change]));
+    parts
+}
+
+/// Returns whether a PUT request stores its body under this content type. Values of any other content type
+/// can only be stored by a transaction.
+fn is_kept_by_put(content_type: &str) -> bool {
+    let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    !matches!(essence.as_str(), "" | "application/x-www-form-urlencoded" | "multipart/form-data")
+}
+
+/// Warns about deleted keys that start with `prefix` but lie outside its folder, such as `apple/y` for the
+/// prefix `app`.
+pub(in crate::cli) fn warn_about_siblings<'a>(
+    output: &Output,
+    prefix: &str,
+    deleted: impl Iterator<Item = &'a str>,
+) {
+    let mut siblings =
+        deleted.filter(|key| key.strip_prefix(prefix).is_some_and(|rest| !rest.starts_with(DELIMITER)));
+    if prefix.ends_with(char::is_alphanumeric)
+        && let Some(first) = siblings.next()
+    {
+        let (prefix, key) = (output.escaped(prefix), output.escaped(first));
+        output.note(&format!(
+            "warning: the prefix `{prefix}` does not end with a slash, so this deletes {} keys outside `{prefix}/`, such as `{key}`",
+            1 + siblings.count()
+        ));
+    }
+}
+
+/// Prints the result of a dry run.
+pub(in crate::cli) fn print_planned<'a>(
+    output: &Output,
+    put: impl Iterator<Item = &'a str> + Clone,
+    deleted: impl Iterator<Item = &'a str> + Clone,
+) {
+    let counts =
+        format!("{} keys would be put, and {} deleted", put.clone().count(), deleted.clone().count());
+    for (what, key) in put.map(|key| ("put", key)).chain(deleted.map(|key| ("delete", key))) {
+        if !output.line(&output.render(&json!({ what: key }), || format!("{what} {}", output.text(key)))) {
+            break;
+        }
+    }
+    output.note(&counts);
+}
+
+/// Prints the result of a write to many keys.
+pub(in crate::cli) fn print_applied(output: &Output, put: usize, deleted: usize, revisions: &Revisions) {
+    let mut response = json!({ "put": put, "deleted": deleted, "revision": revisions.last() });
+    if !revisions.is_empty() {
+        response["revisions"] = revisions.to_string().into();
+    }
+    output.print_receipt(&response, || match revisions.last() {
+        Some(revision) => format!("{put} put, {deleted} deleted, revision {revision}"),
+        None => "nothing is to be changed".to_owned(),
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::files::value::{json_item, string};
+    use serde_json::value::RawValue;
+
+    fn items(items: &[(&str, &str, u64)]) -> Items {
+        let item = |(key, value, revision): &(&str, &str, u64)| {
+            let text = format!(
+                r#"{{"key":"{key}","value":{value},"revision":{revision},"create_revision":1,"version":1}}"#
+            );
+            ((*key).to_owned(), serde_json::from_str(&text).unwrap())
+        };
+        items.iter().map(item).collect()
+    }
+
+    #[test]
+    fn only_differences_are_written_with_compare_and_swap() {
+        let now = items(&[("same", "1.0", 3), ("other", "1", 4), ("new", "1", 5)]);
+        let wanted = items(&[("same", "1.0", 1), ("other", "2", 1), ("gone", "3", 1)]);
+        let all = changes(now, wanted);
+        let said: Vec<_> =
+            all.iter().map(|change| (change.key.as_str(), change.revision(), change.new.is_none())).collect();
+        assert_eq!(said, [("gone", 0, false), ("other", 4, false), ("new", 5, true)]);
+    }
+
+    #[test]
+    fn batches_fit_into_their_writes() {
+        let value = "1".repeat(300 << 10);
+        let (large, small): (Vec<String>, Vec<String>) =
+            ((0..11).map(|at| format!("l{at}")).collect(), (0..300).map(|at| format!("s{at}")).collect());
+        let all: Vec<(&str, &str, u64)> = large
+            .iter()
+            .map(|key| (&key[..], &value[..], 1))
+            .chain(small.iter().map(|key| (&key[..], "1", 1)))
+            .collect();
+        let mut now = items(&[("l0", "2", 5)]);
+        now.get_mut("l0").unwrap().lease = Some(7);
+        let sizes = |has_bulk| {
+            Vec::from_iter(into_batches(&changes(now.clone(), items(&all)), has_bulk).iter().map(Vec::len))
+        };
+        assert_eq!(sizes(false), [3, 3, 3, 1 + 127, 128, 45, 1]);
+        assert_eq!(sizes(true), [10, 301]);
+    }
+
+    /// Returns the creation of a key with a JSON value of this size.
+    fn creation(key: &str, value_bytes: usize) -> Change {
+        let value = RawValue::from_string("1".repeat(value_bytes)).unwrap();
+        Change { key: key.to_owned(), old: None, new: Some(json_item(key.to_owned(), value)) }
+    }
+
+    fn batch_sizes(changes: &[Change], has_bulk: bool) -> Vec<usize> {
+        into_batches(changes, has_bulk).iter().map(Vec::len).collect()
+    }
+
+    #[test]
+    fn a_batch_is_split_only_beyond_its_number_of_changes() {
+        for (has_bulk, limit) in [(false, TXN_OPS_MAX), (true, bulk::CHANGES_MAX)] {
+            let changes = Vec::from_iter((0..=limit).map(|_| creation("k", 1)));
+            assert_eq!(batch_sizes(&changes[..limit], has_bulk), [limit]);
+            assert_eq!(batch_sizes(&changes, has_bulk), [limit, 1]);
+        }
+    }
+
+    #[test]
+    fn a_batch_is_split_only_beyond_its_size() {
+        let text = || {
+            let item = json_item("t".to_owned(), string("abc").unwrap());
+            let new = Some(Item { content_type: Some("a/b".to_owned()), ..item });
+            Change { key: "t".to_owned(), old: None, new }
+        };
+
+        // Only a bulk write counts the keys and the content type.
+        for (has_bulk, value_bytes_max) in [
+            (false, TXN_BYTES_MAX - "abc".len()),
+            (true, bulk::BYTES - ["k", "t", "a/b", "abc"].concat().len()),
+        ] {
+            assert_eq!(batch_sizes(&[creation("k", value_bytes_max), text()], has_bulk), [2]);
+            assert_eq!(batch_sizes(&[creation("k", value_bytes_max + 1), text()], has_bulk), [1, 1]);
+        }
+    }
+
+    #[test]
+    fn the_change_that_starts_a_batch_counts_towards_its_size() {
+        let changes = [1, TXN_BYTES_MAX, 1, 1].map(|bytes| creation("k", bytes));
+        assert_eq!(batch_sizes(&changes, false), [1, 1, 2]);
+    }
+
+    #[test]
+    fn only_a_put_that_keeps_a_lease_needs_its_own_transaction() {
+        let leased = Item { lease: Some(7), ..json_item("k".to_owned(), Box::default()) };
+        let put = [Change { old: Some(leased.clone()), ..creation("k", 1) }, creation("other", 1)];
+        let deletion = [Change { key: "k".to_owned(), old: Some(leased), new: None }, creation("other", 1)];
+
+        assert_eq!(batch_sizes(&put, false), [1, 1]);
+        assert_eq!(batch_sizes(&put, true), [2]);
+        assert_eq!(batch_sizes(&deletion, false), [2]);
+    }
+
+    #[test]
+    fn another_content_type_or_other_bytes_are_a_change() {
+        let item = |content_type: &str, encoded: &str| {
+            let item = Item {
+                value: None,
+                value_base64: Some(encoded.to_owned()),
+                content_type: Some(content_type.to_owned()),
+                ..json_item("k".to_owned(), Box::default())
+            };
+            Items::from([("k".to_owned(), item)])
+        };
+        assert!(changes(item("a/b", "/w=="), item("a/b", "/w==")).is_empty());
+        assert_eq!(changes(item("a/b", "/w=="), item("a/c", "/w==")).len(), 1);
+        assert_eq!(changes(item("a/b", "/w=="), item("a/b", "/g==")).len(), 1);
+    }
+}
