@@ -4,11 +4,29 @@
 /// The feature level that every build supports. An empty store has this level.
 pub const FIRST_LEVEL: u32 = 1;
 
-/// The highest feature level that this build supports. 2: transactions, leases, locks, and compaction by age.
-/// 3: callers, roles and tokens. 4: [`EFFECTS_LEVEL`]. 5: [`ROLE_CONDITIONS_LEVEL`], [`STAMPS_LEVEL`] and
-/// [`RENEWAL_BATCHES_LEVEL`]. 6: [`BULK_LEVEL`] and [`USERS_LEVEL`]. 7: [`SHARES_LEVEL`] and
-/// [`PREFIXES_LEVEL`]. 8: [`DECLARED_QUOTAS_LEVEL`], and counters with a TTL.
+/// The highest feature level that this build supports.
+///
+/// - 2: [`TRANSACTIONS_LEVEL`], [`LEASES_LEVEL`], and compaction by age.
+/// - 3: [`ACCESS_LEVEL`] and [`ETCD_LEVEL`].
+/// - 4: [`EFFECTS_LEVEL`].
+/// - 5: [`ROLE_CONDITIONS_LEVEL`], [`STAMPS_LEVEL`] and [`RENEWAL_BATCHES_LEVEL`].
+/// - 6: [`BULK_LEVEL`] and [`USERS_LEVEL`].
+/// - 7: [`SHARES_LEVEL`] and [`PREFIXES_LEVEL`].
+/// - 8: [`DECLARED_QUOTAS_LEVEL`], and counters with a TTL.
 pub const FEATURE_LEVEL: u32 = 8;
+
+/// The feature level from which there are transactions and range deletions.
+pub const TRANSACTIONS_LEVEL: u32 = 2;
+
+/// The feature level from which there are leases, locks, and keys with a TTL.
+pub const LEASES_LEVEL: u32 = 2;
+
+/// The feature level from which commands have callers, and there are roles and tokens.
+pub const ACCESS_LEVEL: u32 = 3;
+
+/// The feature level from which there are etcd transactions, lease numbers that a client chooses, and puts
+/// that keep a key's lease.
+pub const ETCD_LEVEL: u32 = 3;
 
 /// The feature level from which the store authorizes a command's indirect effects through leases, locks and
 /// sessions, such as the deletion of a revoked lease's keys.

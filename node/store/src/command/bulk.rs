@@ -75,6 +75,7 @@ impl Bulk {
         if self.changes.len() > BULK_CHANGES_MAX {
             return reject("/changes".into(), "there are more than 10000 changes");
         }
+
         let mut keys = HashSet::with_capacity(self.changes.len());
         match self.changes.iter().position(|change| !keys.insert(&change.key)) {
             Some(at) => reject(format!("/changes/{at}"), "an earlier change has the same key"),

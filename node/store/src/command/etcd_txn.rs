@@ -420,6 +420,8 @@ impl EtcdTxn {
         fn single(span: &Span) -> Option<&Bytes> {
             span.end.is_none().then_some(&span.start)
         }
+
+        // An access that is not to a single, current key adds `None`, which makes the whole result `None`.
         let mut keys = Vec::new();
         self.each(&mut |step| match &step.kind {
             Some(EtcdOpKind::Read(select)) => {
@@ -428,10 +430,11 @@ impl EtcdTxn {
             Some(EtcdOpKind::Put(put)) => keys.push(Some(&put.key)),
             Some(EtcdOpKind::Delete(delete)) => keys.push(single(&delete.span)),
             Some(EtcdOpKind::Choose(choice)) => {
-                keys.extend(choice.comparisons.iter().map(|it| single(&it.span)))
+                keys.extend(choice.comparisons.iter().map(|comparison| single(&comparison.span)))
             }
             None => {}
         });
+
         if keys.len() <= KEYS_MAX { keys.into_iter().collect() } else { None }
     }
 
@@ -441,7 +444,9 @@ impl EtcdTxn {
         self.each(&mut |step| {
             known &= match &step.kind {
                 None => false,
-                Some(EtcdOpKind::Choose(choice)) => choice.comparisons.iter().all(|it| it.given.is_some()),
+                Some(EtcdOpKind::Choose(choice)) => {
+                    choice.comparisons.iter().all(|comparison| comparison.given.is_some())
+                }
                 Some(_) => true,
             }
         });

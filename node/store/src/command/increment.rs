@@ -44,13 +44,12 @@ impl Increment {
     pub(crate) fn sum(&self, old: &[u8]) -> Result<i64, NotACounter> {
         let is_safe = |number: &i64| (-COUNTER_MAX..=COUNTER_MAX).contains(number);
         let text = std::str::from_utf8(old.trim_ascii()).unwrap_or_default();
+
         // Text such as 007 or +49 is an identifier, whose spelling a sum would lose.
         let is_plain = !matches!(text.trim_start_matches('-').as_bytes(), [b'+', ..] | [b'0', _, ..]);
-        let old = text
-            .parse()
-            .ok()
-            .filter(|old| is_plain && is_safe(old))
-            .ok_or(NotACounter { overflows: false })?;
+        let counter = text.parse().ok().filter(|old| is_plain && is_safe(old));
+        let old = counter.ok_or(NotACounter { overflows: false })?;
+
         self.by.checked_add(old).filter(is_safe).ok_or(NotACounter { overflows: true })
     }
 }

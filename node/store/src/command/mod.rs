@@ -10,7 +10,11 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use crate::level::{FEATURE_LEVEL, FIRST_LEVEL, ROLE_CONDITIONS_LEVEL};
+use crate::level::{
+    ACCESS_LEVEL, BULK_LEVEL, COUNTER_TTL_LEVEL, DECLARED_QUOTAS_LEVEL, ETCD_LEVEL, FEATURE_LEVEL,
+    FIRST_LEVEL, INCREMENT_LEVEL, LEASES_LEVEL, PREFIXES_LEVEL, RENEWAL_BATCHES_LEVEL, ROLE_CONDITIONS_LEVEL,
+    SHARES_LEVEL, TRANSACTIONS_LEVEL, USERS_LEVEL,
+};
 
 mod access;
 mod bulk;
@@ -94,7 +98,8 @@ pub fn needs_space(encoded: &[u8]) -> bool {
 
 /// Returns the name of an encoded command's caller, which is empty if it has none.
 pub fn caller_of(encoded: &Bytes) -> String {
-    decode(encoded).ok().and_then(|(_, command)| command.caller).map(|caller| caller.name).unwrap_or_default()
+    let caller = decode(encoded).ok().and_then(|(_, command)| command.caller);
+    caller.map(|caller| caller.name).unwrap_or_default()
 }
 
 /// Decodes the output of [`encode`] and [`stamp`] into the timestamp and the command. Values share the memory
@@ -107,12 +112,15 @@ pub fn decode(encoded: &Bytes) -> Result<(u64, Command), DecodeError> {
     if !(FIRST_LEVEL..=FEATURE_LEVEL).contains(&level) {
         return Err(DecodeError::UnknownLevel { level, known: FEATURE_LEVEL });
     }
+
     let mut time = [0; 8];
     time.copy_from_slice(&encoded[1..HEADER_BYTES]);
+
     let command = Command::decode(encoded.slice(HEADER_BYTES..))?;
     if command.operation.is_none() {
         return Err(DecodeError::UnknownOperation);
     }
+
     Ok((u64::from_le_bytes(time), command))
 }
 
@@ -196,9 +204,9 @@ impl Command {
     fn required_level(&self) -> u32 {
         let level = self.operation.as_ref().map_or(FIRST_LEVEL, Operation::required_level);
         if self.table_bytes_max.is_some() {
-            level.max(crate::level::SHARES_LEVEL)
+            level.max(SHARES_LEVEL)
         } else if self.caller.is_some() {
-            level.max(3)
+            level.max(ACCESS_LEVEL)
         } else {
             level
         }
@@ -331,7 +339,7 @@ impl Operation {
         match self {
             Operation::Delete(delete) => delete.want_previous,
             Operation::Txn(txn) => txn.reads(),
-            Operation::EtcdTxn(steps) => steps.any(|kind| match kind {
+            Operation::EtcdTxn(txn) => txn.any(|kind| match kind {
                 EtcdOpKind::Read(_) => true,
                 EtcdOpKind::Delete(delete) => delete.want_previous,
                 EtcdOpKind::Put(_) | EtcdOpKind::Choose(_) => false,
@@ -345,7 +353,7 @@ impl Operation {
             Operation::Put(_) | Operation::Increment(_) | Operation::GrantLease(_) | Operation::AcquireLock(_) => true,
             Operation::Txn(txn) => txn.puts(),
             Operation::Bulk(bulk) => bulk.changes.iter().any(|change| change.value.is_some()),
-            Operation::EtcdTxn(steps) => steps.any(|kind| matches!(kind, EtcdOpKind::Put(_))),
+            Operation::EtcdTxn(txn) => txn.any(|kind| matches!(kind, EtcdOpKind::Put(_))),
             // Roles and tokens are small and limited in number, so they are accepted on a full disk.
             Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) | Operation::PutUser(_) => false,
             Operation::Delete(_)
@@ -381,39 +389,37 @@ impl Operation {
     /// operation raises the level too, because an older build would ignore the field. The exception is a
     /// field that no result depends on ([`AcquireLock::holder`]).
     pub fn required_level(&self) -> u32 {
+        // The first match wins, so an operation's newer forms come before its older ones.
         match self {
             Operation::PutPrefixRule(PutPrefixRule { rule: Some(rule), .. })
                 if rule.is_only_quota_declared =>
             {
-                crate::level::DECLARED_QUOTAS_LEVEL
+                DECLARED_QUOTAS_LEVEL
             }
-            Operation::PutPrefixRule(_) | Operation::CompactKept(_) => crate::level::PREFIXES_LEVEL,
-            Operation::Increment(Increment { ttl_ms: 0, .. }) => crate::level::INCREMENT_LEVEL,
-            Operation::Increment(_) => crate::level::COUNTER_TTL_LEVEL,
-            Operation::PutUser(_) => crate::level::USERS_LEVEL,
+            Operation::PutPrefixRule(_) | Operation::CompactKept(_) => PREFIXES_LEVEL,
+            Operation::Increment(Increment { ttl_ms: 0, .. }) => INCREMENT_LEVEL,
+            Operation::Increment(_) => COUNTER_TTL_LEVEL,
+            Operation::PutUser(_) => USERS_LEVEL,
             Operation::PutRole(PutRole { role: Some(role), .. })
                 if role.allow.iter().any(|rule| rule.exact) =>
             {
-                crate::level::USERS_LEVEL
+                USERS_LEVEL
             }
             Operation::PutRole(put) if put.if_access.is_some() => ROLE_CONDITIONS_LEVEL,
-            Operation::KeepLeases(_) => crate::level::RENEWAL_BATCHES_LEVEL,
-            Operation::Bulk(_) => crate::level::BULK_LEVEL,
-            Operation::Put(put) if put.keep_lease => 3,
-            Operation::Put(put) if put.lease != 0 || put.ttl_ms != 0 => 2,
-            Operation::GrantLease(grant) if grant.number != 0 => 3,
-            Operation::Txn(_)
-            | Operation::DeleteRange(_)
-            | Operation::GrantLease(_)
+            Operation::KeepLeases(_) => RENEWAL_BATCHES_LEVEL,
+            Operation::Bulk(_) => BULK_LEVEL,
+            Operation::Put(put) if put.keep_lease => ETCD_LEVEL,
+            Operation::GrantLease(grant) if grant.number != 0 => ETCD_LEVEL,
+            Operation::EtcdTxn(_) => ETCD_LEVEL,
+            Operation::PutRole(_) | Operation::AddToken(_) | Operation::RevokeTokens(_) => ACCESS_LEVEL,
+            Operation::Put(put) if put.lease != 0 || put.ttl_ms != 0 => LEASES_LEVEL,
+            Operation::GrantLease(_)
             | Operation::KeepLease(_)
             | Operation::RevokeLease(_)
             | Operation::Expire(_)
             | Operation::AcquireLock(_)
-            | Operation::ReleaseLock(_) => 2,
-            Operation::PutRole(_)
-            | Operation::AddToken(_)
-            | Operation::RevokeTokens(_)
-            | Operation::EtcdTxn(_) => 3,
+            | Operation::ReleaseLock(_) => LEASES_LEVEL,
+            Operation::Txn(_) | Operation::DeleteRange(_) => TRANSACTIONS_LEVEL,
             Operation::Put(_)
             | Operation::Delete(_)
             | Operation::Clear(_)

@@ -280,16 +280,19 @@ impl Txn {
     /// diverge.
     pub fn check(&self) -> Result<(), TxnRejected> {
         let reject = |path: String, why: &str| Err(TxnRejected { path, why: why.to_owned() });
+
         if self.conditions.len() > TXN_OPS_MAX {
             return reject("/if".into(), "there are more than 128 conditions");
         }
         if let Some(at) = self.conditions.iter().position(|condition| condition.test.is_none()) {
             return reject(format!("/if/{at}"), "the condition asks nothing that is known here");
         }
+
         for (branch, ops) in [("then", &self.then), ("else", &self.otherwise)] {
             if ops.len() > TXN_OPS_MAX {
                 return reject(format!("/{branch}"), "there are more than 128 operations");
             }
+
             let mut written = BTreeSet::new();
             for (at, op) in ops.iter().enumerate() {
                 let key = match &op.kind {
@@ -305,6 +308,7 @@ impl Txn {
                 }
             }
         }
+
         Ok(())
     }
 }
