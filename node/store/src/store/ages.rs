@@ -25,8 +25,10 @@ impl RevisionAges {
         if age_ms == 0 || now_ms < self.due_ms {
             return;
         }
+
         self.due_ms = now_ms + (age_ms / SAMPLES).max(1);
         self.samples.push_back((now_ms, revision));
+
         // Of the revision samples that are older than the history retention time, only the newest is needed.
         while self.samples.get(1).is_some_and(|(at, _)| at + age_ms <= now_ms) {
             self.samples.pop_front();

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use prost::Message;
 
-use super::Store;
-use super::batch::{limit_reached, no_lease, system_tables_and_leases};
+use super::batch::{limit_reached, no_lease};
+use super::{Store, system_tables};
 use crate::access::effects::Effects;
 use crate::command::{
-    AccessChanged, Caller, ClearDone, CommandResult, Compact, Condition, ConditionKind, Delete, DeleteDone,
-    Forbidden, Limit, Nothing, Operation, PreconditionFailed, Put, PutDone, PutRole, PutUser, Reply,
-    RevokeTokens, SessionOpened, SetFeatureLevel, User,
+    AccessChanged, AddToken, Caller, ClearDone, CommandResult, Compact, Condition, ConditionKind, Delete,
+    DeleteDone, Forbidden, Limit, Nothing, Operation, PreconditionFailed, Put, PutDone, PutRole, PutUser,
+    Reply, RevokeTokens, SessionOpened, SetFeatureLevel, User,
 };
 use crate::error::{ApplyError, StoreError};
 use crate::flush::HISTORY_ROW_BYTES;
@@ -25,7 +25,6 @@ use crate::tables::lease_table::LeaseKind;
 use crate::tables::quotas::{Footprint, Growth};
 use crate::tables::shares::Claimant;
 use crate::tables::space::Table;
-use crate::tables::system_rows::SystemTables;
 
 impl Reply {
     /// Returns whether the reply is recorded for retries. A rejected request is evaluated again on every
@@ -57,6 +56,8 @@ impl Store {
         if direct.is_some() || !has_effects || !self.checks_effects() {
             return direct;
         }
+
+        // These operations also delete keys and release locks that they do not name.
         Effects::new(&self.leases.table, &self.access, &self.position, caller).check(operation).err()
     }
 
@@ -78,27 +79,14 @@ impl Store {
         caller: Option<&Caller>,
         table_bytes_max: Option<u64>,
     ) -> Result<Reply, ApplyError> {
-        let (caller_name, token_id) = caller.map_or(("", ""), |caller| (&caller.name, &caller.token));
-        let condition = match operation {
-            Operation::Put(put) => put.condition.as_ref(),
-            Operation::Delete(delete) => delete.condition.as_ref(),
-            _ => None,
-        };
-        if condition.is_some_and(|condition| condition.kind.is_none()) {
-            return Err(ApplyError::Unknown { index, what: "a condition" });
-        }
-        match operation {
-            Operation::EtcdTxn(steps) if !steps.is_known() => {
-                return Err(ApplyError::Unknown { index, what: "a step" });
-            }
-            Operation::SetFeatureLevel(SetFeatureLevel { level }) if *level > FEATURE_LEVEL => {
-                return Err(ApplyError::FeatureLevel { index, level: *level, known: FEATURE_LEVEL });
-            }
-            _ => {}
-        }
+        check_supported(index, operation)?;
+
+        let caller_name = caller.map_or("", |caller| &caller.name);
+        let token_id = caller.map_or("", |caller| &caller.token);
         let is_full = |table| {
             table_bytes_max.is_some_and(|max| self.table_space.bytes_of(table, caller_name) as u64 >= max)
         };
+
         let result = match operation {
             Operation::GrantLease(_) if is_full(Table::Leases) => Ok(limit_reached(Limit::Leases)),
             Operation::AcquireLock(_) if is_full(Table::Locks) => Ok(limit_reached(Limit::Locks)),
@@ -113,7 +101,7 @@ impl Store {
             Operation::SetFeatureLevel(set) => Ok(self.set_feature_level(set)),
             Operation::Txn(txn) => self.run_txn(txn, caller_name),
             Operation::Bulk(bulk) => self.write_bulk(bulk),
-            Operation::EtcdTxn(steps) => self.run_steps(steps, caller_name),
+            Operation::EtcdTxn(txn) => self.run_etcd_txn(txn, caller_name),
             Operation::DeleteRange(range) => self.delete_range(range),
             Operation::GrantLease(grant) => Ok(self.grant_lease(index, grant, caller_name)),
             Operation::KeepLease(keep) => Ok(self.keep_lease(keep, caller_name)),
@@ -127,6 +115,7 @@ impl Store {
             | Operation::RevokeTokens(_)
             | Operation::PutUser(_) => self.change_access(index, operation),
         };
+
         let result = result.map_err(|source| ApplyError::Store { index, source })?;
         Ok(Reply { result: Some(result), replayed: false })
     }
@@ -148,42 +137,58 @@ impl Store {
         if !self.prefixes.is_counted(key) {
             return self.current(key, values);
         }
-        let current = self.current(key, if values == Values::LeftOut { Values::Lengths } else { values })?;
-        let before =
-            current.as_ref().filter(|row| row.is_live(self.position.last_clear)).map(|row| row.value.len());
+
+        // A quota needs the length of the old value, even if the caller has no use for the value.
+        let values = if values == Values::LeftOut { Values::Lengths } else { values };
+        let current = self.current(key, values)?;
+
+        let live = current.as_ref().filter(|row| row.is_live(self.position.last_clear));
+        let before = live.map(|row| row.value.len());
         growth.add(&self.prefixes, key, Footprint::of_change(key, before, after));
         Ok(current)
     }
 
+    /// Sets a key at the next revision. A rejected put changes nothing.
     pub(super) fn put(
         &mut self,
         index: u64,
         put: &Put,
         caller_name: &str,
     ) -> Result<CommandResult, StoreError> {
+        // Fast path: neither the command nor a quota needs the old value.
         if put.is_blind() && !self.prefixes.is_counted(&put.key) {
-            return Ok(match self.lease_for_put(index, put, caller_name) {
-                Ok(lease) => {
-                    CommandResult::Put(PutDone { revision: self.put_blind(put, lease), previous: None })
-                }
-                Err(rejected) => rejected,
-            });
+            let lease = match self.lease_for_put(index, put, caller_name) {
+                Ok(lease) => lease,
+                Err(rejected) => return Ok(rejected),
+            };
+            let revision = self.put_blind(put, lease);
+            return Ok(CommandResult::Put(PutDone { revision, previous: None }));
         }
-        let (values, mut growth) = (Values::if_wanted(put.want_previous), Growth::default());
+
+        // Read the key. The new row links to the last change, even if the key no longer exists.
+        let values = Values::if_wanted(put.want_previous);
+        let mut growth = Growth::default();
         let current = self.read_to_change(&put.key, values, Some(put.value.len()), &mut growth)?;
         let last_change = current.as_ref().map(Resolved::at).unwrap_or_default();
         let current = current.filter(|row| row.is_live(self.position.last_clear));
+
         if let Some(failed) = failed_precondition(put.condition.as_ref(), current.as_ref()) {
             return Ok(failed);
         }
         if let Err(rejected) = self.check_growth(&growth) {
             return Ok(rejected);
         }
-        let kept = put.keep_lease.then(|| current.as_ref().map_or(0, |row| row.lease));
-        let lease = match kept.map_or_else(|| self.lease_for_put(index, put, caller_name), Ok) {
-            Ok(lease) => lease,
-            Err(rejected) => return Ok(rejected),
+
+        // This is the last check, because it grants the lease for a TTL if it passes.
+        let lease = if put.keep_lease {
+            current.as_ref().map_or(0, |row| row.lease)
+        } else {
+            match self.lease_for_put(index, put, caller_name) {
+                Ok(lease) => lease,
+                Err(rejected) => return Ok(rejected),
+            }
         };
+
         let revision = self.position.revision + 1;
         let counters = match &current {
             Some(row) => Counters::Known { create_revision: row.create_revision, version: row.version + 1 },
@@ -192,27 +197,28 @@ impl Store {
         self.active.key_count.delta += i64::from(current.is_none());
         self.accounts.apply(&mut self.active.system, growth);
         self.insert_put(put, lease, counters, Some(last_change));
+
         let previous = current.filter(|_| put.want_previous).map(Resolved::into_value);
         Ok(CommandResult::Put(PutDone { revision, previous }))
     }
 
-    /// Returns the lease to attach the key to (0 for none), or the reply that rejects the put.
+    /// Returns the lease to attach the key to (0 for none), or the reply that rejects the put. For a put with
+    /// a TTL, grants a lease whose number is `index`.
     fn lease_for_put(&mut self, index: u64, put: &Put, caller_name: &str) -> Result<u64, CommandResult> {
         if put.lease == 0 && put.ttl_ms == 0 {
             return Ok(0);
         }
         self.leases.check_key_limit(self.claimant(caller_name), 1).map_err(limit_reached)?;
+
         if put.ttl_ms == 0 {
-            return if self.usable_lease(put.lease, caller_name).is_some() {
-                Ok(put.lease)
-            } else {
-                Err(no_lease(put.lease))
-            };
+            let is_usable = self.usable_lease(put.lease, caller_name).is_some();
+            return if is_usable { Ok(put.lease) } else { Err(no_lease(put.lease)) };
         }
+
         self.leases.check_lease_limit(self.claimant(caller_name)).map_err(limit_reached)?;
         let now_ms = self.position.time_ms;
-        let (mut system, leases) = system_tables_and_leases!(self);
-        leases.grant(&mut system, now_ms, index, put.ttl_ms, LeaseKind::OfKey, caller_name);
+        let mut system = system_tables!(self);
+        self.leases.grant(&mut system, now_ms, index, put.ttl_ms, LeaseKind::OfKey, caller_name);
         Ok(index)
     }
 
@@ -221,50 +227,37 @@ impl Store {
     fn put_blind(&mut self, put: &Put, lease: u64) -> u64 {
         let revision = self.position.revision + 1;
         let last_clear = self.position.last_clear;
+
+        // Find the key's newest unflushed change.
+        let in_active = self.layers.active.newest(&put.key, u64::MAX);
+        let newest = in_active.or_else(|| self.layers.frozen.as_ref()?.newest(&put.key, u64::MAX));
+        let previous = newest.map(|(at, row)| row.at(at));
+
+        // Derive the key's counters from that change, or defer them if they depend on the row store.
         let created = Counters::Known { create_revision: revision, version: 1 };
-        let on_top = |at: u64, newest: &OverlayRow| match newest.counters {
-            _ if newest.deleted || at <= last_clear => (created, 1),
-            Counters::Known { create_revision, version } => {
-                (Counters::Known { create_revision, version: version + 1 }, 0)
-            }
-            // If the key's `create_revision` and `version` have not been computed yet, leave them deferred;
-            // the caller of this closure updates them.
-            deferred @ Counters::Deferred { .. } => (deferred, 0),
-        };
-        let (counters, previous, delta) =
-            if let Some((at, newest)) = self.layers.active.newest(&put.key, u64::MAX) {
-                let (counters, delta) = on_top(at, newest);
-                let counters = match counters {
-                    Counters::Deferred { first, delta, floor, .. } => {
-                        Counters::Deferred { first, delta: delta + 1, floor, guessed_new: false }
-                    }
-                    known => known,
-                };
-                (counters, Some(newest.at(at)), delta)
-            } else {
-                let deferred = |guessed_new| Counters::Deferred {
-                    first: revision,
-                    delta: 1,
-                    floor: last_clear,
-                    guessed_new,
-                };
-                match self.layers.frozen.as_ref().and_then(|frozen| frozen.newest(&put.key, u64::MAX)) {
-                    Some((at, newest)) => {
-                        let (counters, delta) = on_top(at, newest);
-                        let counters = match counters {
-                            Counters::Deferred { .. } => deferred(false),
-                            known => known,
-                        };
-                        (counters, Some(newest.at(at)), delta)
-                    }
-                    // The row store has no live keys, so the key is known to be new.
-                    None if self.durable.live_keys == 0 || self.durable.position.revision <= last_clear => {
-                        (created, None, 1)
-                    }
-                    None => (deferred(true), None, 1),
+        let deferred =
+            |guessed_new| Counters::Deferred { first: revision, delta: 1, floor: last_clear, guessed_new };
+        let (counters, is_new) = match newest {
+            Some((at, row)) if row.deleted || at <= last_clear => (created, true),
+            Some((_, row)) => match row.counters {
+                Counters::Known { create_revision, version } => {
+                    (Counters::Known { create_revision, version: version + 1 }, false)
                 }
-            };
-        self.active.key_count.delta += delta;
+                Counters::Deferred { first, delta, floor, .. } if in_active.is_some() => {
+                    (Counters::Deferred { first, delta: delta + 1, floor, guessed_new: false }, false)
+                }
+                // Deferred counters cover only the puts in their own overlay, so they start again here.
+                Counters::Deferred { .. } => (deferred(false), false),
+            },
+            // The row store has no live keys, so the key is known to be new.
+            None if self.durable.live_keys == 0 || self.durable.position.revision <= last_clear => {
+                (created, true)
+            }
+            // Guess that the key is new. The flush corrects the key count if it is not.
+            None => (deferred(true), true),
+        };
+
+        self.active.key_count.delta += i64::from(is_new);
         self.insert_put(put, lease, counters, previous);
         revision
     }
@@ -285,7 +278,8 @@ impl Store {
 
     /// Adds a key's change to the memtable at the next revision.
     fn insert(&mut self, key: &[u8], row: OverlayRow) {
-        let (revision, key) = (self.position.revision + 1, self.active.arena.copy(key));
+        let revision = self.position.revision + 1;
+        let key = self.active.arena.copy(key);
         self.update_attachment(revision, &key, row.lease);
         self.insert_at(revision, key, row);
     }
@@ -293,10 +287,10 @@ impl Store {
     /// Attaches a key that was set at `revision` to `lease`. A lease of 0 detaches the key, as a deletion
     /// does.
     pub(crate) fn update_attachment(&mut self, revision: u64, key: &bytes::Bytes, lease: u64) {
+        // There is nothing to detach while no key has a lease.
         if lease != 0 || !self.leases.has_no_keys() {
-            let last_clear = self.position.last_clear;
-            let (mut system, leases) = system_tables_and_leases!(self);
-            leases.update_key(&mut system, key, lease, revision, last_clear);
+            let mut system = system_tables!(self);
+            self.leases.update_key(&mut system, key, lease, revision, self.position.last_clear);
         }
     }
 
@@ -305,6 +299,7 @@ impl Store {
     /// among them.
     pub(crate) fn insert_at(&mut self, revision: u64, key: bytes::Bytes, row: OverlayRow) {
         self.position.revision = revision;
+
         self.active.changes += 1;
         self.written_bytes += HISTORY_ROW_BYTES + (key.len() + row.value.len()) as u64;
         self.active.row_bytes +=
@@ -312,13 +307,17 @@ impl Store {
         if matches!(row.counters, Counters::Deferred { guessed_new: true, .. }) {
             self.active.guesses.push(key.clone());
         }
+
         self.layers.active.insert(key, revision, row);
     }
 
+    /// Deletes a key by writing a tombstone. Deleting an absent key creates no revision.
     fn delete(&mut self, delete: &Delete) -> Result<CommandResult, StoreError> {
-        let (values, mut growth) = (Values::if_wanted(delete.want_previous), Growth::default());
+        let values = Values::if_wanted(delete.want_previous);
+        let mut growth = Growth::default();
         let current = self.read_to_change(&delete.key, values, None, &mut growth)?;
         let current = current.filter(|row| row.is_live(self.position.last_clear));
+
         if let Some(failed) = failed_precondition(delete.condition.as_ref(), current.as_ref()) {
             return Ok(failed);
         }
@@ -326,21 +325,21 @@ impl Store {
             let revision = self.position.revision;
             return Ok(CommandResult::Delete(DeleteDone { deleted: false, revision, previous: None }));
         };
+
+        let tombstone = OverlayRow {
+            deleted: true,
+            counters: Counters::Known { create_revision: row.create_revision, version: row.version + 1 },
+            previous: Some(row.at()),
+            shared: false,
+            lease: 0,
+            nth: 0,
+            content_type: None,
+            value: bytes::Bytes::new(),
+        };
         self.active.key_count.delta -= 1;
         self.accounts.apply(&mut self.active.system, growth);
-        self.insert(
-            &delete.key,
-            OverlayRow {
-                deleted: true,
-                counters: Counters::Known { create_revision: row.create_revision, version: row.version + 1 },
-                previous: Some(row.at()),
-                shared: false,
-                lease: 0,
-                nth: 0,
-                content_type: None,
-                value: bytes::Bytes::new(),
-            },
-        );
+        self.insert(&delete.key, tombstone);
+
         let revision = self.position.revision;
         let previous = delete.want_previous.then(|| row.into_value());
         Ok(CommandResult::Delete(DeleteDone { deleted: true, revision, previous }))
@@ -350,22 +349,27 @@ impl Store {
     /// one lookup for each key that was set without a read (a blind put) since the last flush.
     fn clear(&mut self) -> Result<CommandResult, StoreError> {
         let deleted = self.count_live_keys()?;
-        if deleted > 0 {
-            let previous = self.position.last_clear;
-            self.position.revision += 1;
-            let revision = self.position.revision;
-            self.position.last_clear = revision;
-            let clear = ClearChange { revision, deleted, previous };
-            self.active.clears.push(clear);
-            self.layers.active.insert_clear(clear);
-            self.active.changes += 1;
-            self.active.row_bytes += ROW_BYTES;
-            self.active.key_count.record_clear();
-            for prefix in self.prefixes.all().keys() {
-                self.accounts.reset(&mut self.active.system, prefix);
-            }
+        if deleted == 0 {
+            return Ok(CommandResult::Clear(ClearDone { deleted, revision: self.position.revision }));
         }
-        Ok(CommandResult::Clear(ClearDone { deleted, revision: self.position.revision }))
+
+        let revision = self.position.revision + 1;
+        let clear = ClearChange { revision, deleted, previous: self.position.last_clear };
+        self.position.revision = revision;
+        self.position.last_clear = revision;
+
+        self.active.clears.push(clear);
+        self.layers.active.insert_clear(clear);
+        self.active.changes += 1;
+        self.active.row_bytes += ROW_BYTES;
+
+        // No keys are left, in total or under any quota.
+        self.active.key_count.record_clear();
+        for prefix in self.prefixes.all().keys() {
+            self.accounts.reset(&mut self.active.system, prefix);
+        }
+
+        Ok(CommandResult::Clear(ClearDone { deleted, revision }))
     }
 
     /// Returns the exact number of keys.
@@ -374,6 +378,7 @@ impl Store {
         if key_count.has_clear() {
             return Ok(key_count.apply_to(0, 0));
         }
+
         // Neither memtable contains a clear (delete-all), so the same last clear applies to all keys that
         // were assumed to be new.
         let floor = self.position.last_clear;
@@ -381,6 +386,7 @@ impl Store {
             None => self.durable.live_keys,
             Some(frozen) => frozen.count_live_keys(&*self.layers.row_store, self.durable.live_keys, floor)?,
         };
+
         let wrong = wrong_guesses(&self.active.guesses, floor, |key| self.layers.newest_beneath(key))?;
         Ok(key_count.apply_to(beneath, wrong))
     }
@@ -393,17 +399,17 @@ impl Store {
 
     fn open_session(&mut self, index: u64, caller_name: &str) -> Result<CommandResult, StoreError> {
         let claimant = self.claimant(caller_name);
+
+        // From `SHARES_LEVEL`, the caller's share of the table replaces this quota.
         let has_quota = (EFFECTS_LEVEL..SHARES_LEVEL).contains(&claimant.level)
             && !self.access.rights_of(caller_name).is_admin();
-        let mut system = SystemTables {
-            active: &mut self.active.system,
-            frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
-            row_store: &*self.layers.row_store,
-        };
+
+        let mut system = system_tables!(self);
         // The log entry's index becomes the session's number, because it is unique and the same on every
         // node.
         let opened =
             self.sessions.open_session(&mut system, self.position.time_ms, index, claimant, has_quota)?;
+
         Ok(if opened {
             CommandResult::SessionOpened(SessionOpened { session: index })
         } else {
@@ -412,105 +418,126 @@ impl Store {
     }
 
     pub(super) fn compact(&mut self, compact: &Compact) -> Result<CommandResult, StoreError> {
+        // The compacted revision never decreases. Later flushes remove the rows.
         let revision = compact.revision.min(self.position.revision).max(self.position.compacted);
         self.position.compacted = revision;
         if compact.is_regular {
             self.position.client_compacts_until_ms = self.position.time_ms + CLIENT_COMPACTION_WINDOW_MS;
         }
+
         self.trim_timeline()?;
         Ok(CommandResult::Compacted(Compact::at(revision)))
     }
 
     /// Applies a change to roles, tokens or users.
     fn change_access(&mut self, index: u64, operation: &Operation) -> Result<CommandResult, StoreError> {
-        let (now_ms, checks_effects) = (self.position.time_ms, self.checks_effects());
-        let access = Arc::make_mut(&mut self.access);
-        let system = &mut self.active.system;
-        let existed = match operation {
-            Operation::PutRole(PutRole { if_access: Some(expected), .. })
-            | Operation::PutUser(PutUser { if_access: Some(expected), .. })
-                if *expected != self.position.access =>
-            {
-                return Ok(CommandResult::PreconditionFailed(PreconditionFailed::default()));
-            }
-            Operation::PutRole(put) => match access.put_role(put) {
-                Err(limit) => return Ok(limit_reached(limit)),
-                Ok((existed, role)) => {
-                    let key = rows::row_key(TABLE_ROLES, put.name.as_bytes());
-                    match role {
-                        Some(role) => system.put(key, role.encode_to_vec().into(), false),
-                        None => system.delete(key),
-                    }
-                    u64::from(existed)
-                }
-            },
-            Operation::AddToken(add) => {
-                match access.add_token(add, now_ms, checks_effects.then_some(index)) {
-                    Err(limit) => return Ok(limit_reached(limit)),
-                    Ok((token, forgotten)) => {
-                        for id in forgotten {
-                            system.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
-                        }
-                        let key = rows::row_key(TABLE_TOKENS, add.id.as_bytes());
-                        system.put(key, token.encode_to_vec().into(), false);
-                        0
-                    }
-                }
-            }
-            Operation::RevokeTokens(revoke) => {
-                let revoked = access.revoke_tokens(revoke);
-                for (id, _) in &revoked {
-                    system.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
-                }
-                // All access tokens that one log entry revokes belong to the same caller.
-                if let Some((_, token)) = revoked.first()
-                    && checks_effects
-                    && access.valid_tokens(&token.name, now_ms).next().is_none()
-                    && !access.users().contains_key(&token.name)
-                {
-                    self.close_sessions_of(&token.name)?;
-                }
-                revoked.len() as u64
-            }
-            Operation::PutUser(PutUser { name, user: Some(user), .. }) => {
-                let user = User { hash: user.hash.clone(), set_at: index };
-                let row = user.encode_to_vec().into();
-                match access.put_user(name, user) {
-                    Err(limit) => return Ok(limit_reached(limit)),
-                    Ok(existed) => {
-                        system.put(rows::row_key(TABLE_USERS, name.as_bytes()), row, false);
-                        u64::from(existed)
-                    }
-                }
-            }
-            Operation::PutUser(PutUser { name, user: None, .. }) => {
-                let (existed, roles) = access.remove_user(name);
-                system.delete(rows::row_key(TABLE_USERS, name.as_bytes()));
-                for (name, role) in roles {
-                    system.put(
-                        rows::row_key(TABLE_ROLES, name.as_bytes()),
-                        role.encode_to_vec().into(),
-                        false,
-                    );
-                }
-                for (id, _) in access.revoke_tokens(&RevokeTokens { id: String::new(), name: name.clone() }) {
-                    system.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
-                }
-                self.close_sessions_of(name)?;
-                u64::from(existed)
-            }
-            _ => 0,
+        let if_access = match operation {
+            Operation::PutRole(put) => put.if_access,
+            Operation::PutUser(put) => put.if_access,
+            _ => None,
         };
+        if if_access.is_some_and(|expected| expected != self.position.access) {
+            return Ok(CommandResult::PreconditionFailed(PreconditionFailed::default()));
+        }
+
+        let outcome = match operation {
+            Operation::PutRole(put) => self.put_role(put).map(u64::from),
+            Operation::AddToken(add) => self.add_token(index, add).map(|()| 0),
+            Operation::RevokeTokens(revoke) => Ok(self.revoke_tokens(revoke)?),
+            Operation::PutUser(PutUser { name, user: Some(user), .. }) => {
+                self.put_user(index, name, user).map(u64::from)
+            }
+            Operation::PutUser(PutUser { name, user: None, .. }) => Ok(u64::from(self.remove_user(name)?)),
+            _ => Ok(0),
+        };
+        let existed = match outcome {
+            Ok(existed) => existed,
+            Err(limit) => return Ok(limit_reached(limit)),
+        };
+
+        // Commands that were authorized before this entry are authorized again when they are applied.
         self.position.access = index;
         Ok(CommandResult::AccessChanged(AccessChanged { existed }))
     }
 
+    /// Sets or removes a role, and returns whether it existed.
+    fn put_role(&mut self, put: &PutRole) -> Result<bool, Limit> {
+        let (existed, role) = Arc::make_mut(&mut self.access).put_role(put)?;
+
+        let key = rows::row_key(TABLE_ROLES, put.name.as_bytes());
+        match role {
+            Some(role) => self.active.system.put(key, role.encode_to_vec().into(), false),
+            None => self.active.system.delete(key),
+        }
+        Ok(existed)
+    }
+
+    /// Adds a token, and removes those that expired long ago.
+    fn add_token(&mut self, index: u64, add: &AddToken) -> Result<(), Limit> {
+        let now_ms = self.position.time_ms;
+        let added_at = self.checks_effects().then_some(index);
+        let (token, removed) = Arc::make_mut(&mut self.access).add_token(add, now_ms, added_at)?;
+
+        for id in removed {
+            self.active.system.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
+        }
+        let key = rows::row_key(TABLE_TOKENS, add.id.as_bytes());
+        self.active.system.put(key, token.encode_to_vec().into(), false);
+        Ok(())
+    }
+
+    /// Revokes tokens, and returns their number.
+    fn revoke_tokens(&mut self, revoke: &RevokeTokens) -> Result<u64, StoreError> {
+        let revoked = Arc::make_mut(&mut self.access).revoke_tokens(revoke);
+        for (id, _) in &revoked {
+            self.active.system.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
+        }
+
+        // Close the caller's sessions if it has no valid token left and is not a user. All tokens that one
+        // entry revokes belong to the same caller.
+        if let Some((_, token)) = revoked.first()
+            && self.checks_effects()
+            && self.access.valid_tokens(&token.name, self.position.time_ms).next().is_none()
+            && !self.access.users().contains_key(&token.name)
+        {
+            self.close_sessions_of(&token.name)?;
+        }
+        Ok(revoked.len() as u64)
+    }
+
+    /// Adds a user or replaces its password, and returns whether it existed.
+    fn put_user(&mut self, index: u64, name: &str, user: &User) -> Result<bool, Limit> {
+        let user = User { hash: user.hash.clone(), set_at: index };
+        let row = user.encode_to_vec().into();
+        let existed = Arc::make_mut(&mut self.access).put_user(name, user)?;
+
+        self.active.system.put(rows::row_key(TABLE_USERS, name.as_bytes()), row, false);
+        Ok(existed)
+    }
+
+    /// Removes a user with its memberships, tokens and sessions, and returns whether it existed.
+    fn remove_user(&mut self, name: &str) -> Result<bool, StoreError> {
+        let access = Arc::make_mut(&mut self.access);
+        let system = &mut self.active.system;
+
+        let (existed, changed_roles) = access.remove_user(name);
+        system.delete(rows::row_key(TABLE_USERS, name.as_bytes()));
+        for (role_name, role) in changed_roles {
+            let key = rows::row_key(TABLE_ROLES, role_name.as_bytes());
+            system.put(key, role.encode_to_vec().into(), false);
+        }
+
+        let all_tokens = RevokeTokens { id: String::new(), name: name.to_owned() };
+        for (id, _) in access.revoke_tokens(&all_tokens) {
+            system.delete(rows::row_key(TABLE_TOKENS, id.as_bytes()));
+        }
+
+        self.close_sessions_of(name)?;
+        Ok(existed)
+    }
+
     fn close_sessions_of(&mut self, name: &str) -> Result<(), StoreError> {
-        let mut system = SystemTables {
-            active: &mut self.active.system,
-            frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
-            row_store: &*self.layers.row_store,
-        };
+        let mut system = system_tables!(self);
         self.sessions.close_all_of(&mut system, name)
     }
 
@@ -518,6 +545,24 @@ impl Store {
         let level = set.level.max(self.position.feature_level);
         self.position.feature_level = level;
         CommandResult::FeatureLevel(SetFeatureLevel { level })
+    }
+}
+
+/// Fails if this build cannot apply an operation. That stops the node: a rejection would make it diverge from
+/// newer builds.
+fn check_supported(index: u64, operation: &Operation) -> Result<(), ApplyError> {
+    match operation {
+        Operation::Put(Put { condition: Some(condition), .. })
+        | Operation::Delete(Delete { condition: Some(condition), .. })
+            if condition.kind.is_none() =>
+        {
+            Err(ApplyError::Unknown { index, what: "a condition" })
+        }
+        Operation::EtcdTxn(txn) if !txn.is_known() => Err(ApplyError::Unknown { index, what: "a step" }),
+        Operation::SetFeatureLevel(SetFeatureLevel { level }) if *level > FEATURE_LEVEL => {
+            Err(ApplyError::FeatureLevel { index, level: *level, known: FEATURE_LEVEL })
+        }
+        _ => Ok(()),
     }
 }
 
@@ -529,6 +574,7 @@ fn failed_precondition(condition: Option<&Condition>, current: Option<&Resolved>
         Some(ConditionKind::Exists(_)) => current.is_some(),
         Some(ConditionKind::Absent(_)) => current.is_none(),
     };
+
     let current_revision = current.map_or(0, |row| row.revision);
     (!holds).then_some(CommandResult::PreconditionFailed(PreconditionFailed { current_revision }))
 }

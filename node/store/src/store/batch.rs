@@ -57,22 +57,6 @@ struct Effective {
     is_live: bool,
 }
 
-/// Borrows a store's system tables and its leases at the same time, which a method cannot do without
-/// borrowing the whole store.
-macro_rules! system_tables_and_leases {
-    ($store:expr) => {
-        (
-            $crate::tables::system_rows::SystemTables {
-                active: &mut $store.active.system,
-                frozen: $store.frozen.as_ref().map(|frozen| &frozen.system),
-                row_store: &*$store.layers.row_store,
-            },
-            &mut $store.leases,
-        )
-    };
-}
-pub(crate) use system_tables_and_leases;
-
 impl Store {
     /// Writes staged changes at one revision. Returns the keys that existed and were deleted.
     pub(crate) fn write_staged(&mut self, staged: Staging) -> Result<BTreeSet<Bytes>, StoreError> {
@@ -85,8 +69,10 @@ impl Store {
         &mut self,
         staged: Vec<(Bytes, Staged, u32)>,
     ) -> Result<BTreeSet<Bytes>, StoreError> {
+        // Read each key, and drop the deletions of absent keys. The caller has already checked the quotas.
         let last_clear = self.position.last_clear;
-        let (mut changes, mut growth) = (Vec::with_capacity(staged.len()), Growth::default());
+        let mut changes = Vec::with_capacity(staged.len());
+        let mut growth = Growth::default();
         for (key, change, nth) in staged {
             let current = self.read_to_change(&key, Values::LeftOut, change.value_len(), &mut growth)?;
             let is_live = current.as_ref().is_some_and(|row| row.is_live(last_clear));
@@ -95,55 +81,71 @@ impl Store {
             }
         }
         self.accounts.apply(&mut self.active.system, growth);
-        let shared = changes.len() > 1;
-        let mut deleted = BTreeSet::new();
+
         let revision = self.position.revision + u64::from(!changes.is_empty());
+        let shared = changes.len() > 1;
+
         // Attach keys to leases before detaching any, because a lease that exists only for a key is removed
         // with its last key.
-        let leases = changes.iter().map(|change| (&change.key, change.staged.lease()));
-        let leased = leases.clone().filter(|(_, lease)| *lease != 0);
-        for (key, lease) in leased.chain(leases.filter(|(_, lease)| *lease == 0)) {
-            self.update_attachment(revision, key, lease);
+        for change in changes.iter().filter(|change| change.staged.lease() != 0) {
+            self.update_attachment(revision, &change.key, change.staged.lease());
         }
-        for Effective { key, staged, nth, current, is_live } in changes {
-            let previous = Some(current.as_ref().map(Resolved::at).unwrap_or_default());
-            let (create_revision, version) = match &current {
-                Some(row) if is_live => (row.create_revision, row.version + 1),
-                _ => (revision, 1),
-            };
-            let counters = Counters::Known { create_revision, version };
-            let row = match staged {
-                Staged::Put { value, content_type, lease } => {
-                    self.active.key_count.delta += i64::from(!is_live);
-                    let value = self.active.arena.copy(&value);
-                    OverlayRow { deleted: false, counters, previous, shared, lease, nth, content_type, value }
-                }
-                Staged::Delete => {
-                    self.active.key_count.delta -= 1;
-                    deleted.insert(key.clone());
-                    let (content_type, value) = (None, Bytes::new());
-                    OverlayRow {
-                        deleted: true,
-                        counters,
-                        previous,
-                        shared,
-                        lease: 0,
-                        nth,
-                        content_type,
-                        value,
-                    }
-                }
-            };
-            let key = self.active.arena.copy(&key);
-            self.insert_at(revision, key, row);
+        for change in changes.iter().filter(|change| change.staged.lease() == 0) {
+            self.update_attachment(revision, &change.key, 0);
+        }
+
+        let mut deleted = BTreeSet::new();
+        for change in changes {
+            if matches!(change.staged, Staged::Delete) {
+                deleted.insert(change.key.clone());
+            }
+            self.insert_change(change, revision, shared);
         }
         Ok(deleted)
     }
 
+    /// Adds one change of a batch to the overlay (memtable). `shared` says whether the batch has other
+    /// changes.
+    fn insert_change(&mut self, change: Effective, revision: u64, shared: bool) {
+        let Effective { key, staged, nth, current, is_live } = change;
+        let previous = Some(current.as_ref().map(Resolved::at).unwrap_or_default());
+        let counters = match &current {
+            Some(row) if is_live => {
+                Counters::Known { create_revision: row.create_revision, version: row.version + 1 }
+            }
+            _ => Counters::Known { create_revision: revision, version: 1 },
+        };
+
+        let row = match staged {
+            Staged::Put { value, content_type, lease } => {
+                self.active.key_count.delta += i64::from(!is_live);
+                let value = self.active.arena.copy(&value);
+                OverlayRow { deleted: false, counters, previous, shared, lease, nth, content_type, value }
+            }
+            Staged::Delete => {
+                self.active.key_count.delta -= 1;
+                OverlayRow {
+                    deleted: true,
+                    counters,
+                    previous,
+                    shared,
+                    lease: 0,
+                    nth,
+                    content_type: None,
+                    value: Bytes::new(),
+                }
+            }
+        };
+
+        let key = self.active.arena.copy(&key);
+        self.insert_at(revision, key, row);
+    }
+
     pub(crate) fn delete_range(&mut self, range: &DeleteRange) -> Result<CommandResult, StoreError> {
         let (keys, next) = self.keys_in(&range.start, range.end.as_ref(), range.limit as usize)?;
-        let deleted = self.write_staged(keys.into_iter().map(|key| (key, Staged::Delete)).collect())?;
-        let (deleted, revision) = (deleted.len() as u64, self.position.revision);
+        let staged = keys.into_iter().map(|key| (key, Staged::Delete)).collect();
+        let deleted = self.write_staged(staged)?.len() as u64;
+        let revision = self.position.revision;
         Ok(CommandResult::RangeDeleted(RangeDeleted { deleted, next, revision }))
     }
 }

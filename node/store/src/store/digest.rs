@@ -24,9 +24,12 @@ pub(crate) fn advance(
     scratch.extend_from_slice(&digest.to_le_bytes());
     number(scratch, index);
     number(scratch, time_ms);
+
+    // A command without a caller hashes as it does in builds that have no callers.
     if !caller_name.is_empty() {
         number(scratch, xxh3_64(caller_name.as_bytes()));
     }
+
     add_operation(scratch, operation);
     add_reply(scratch, reply);
     xxh3_128(scratch)
@@ -55,6 +58,9 @@ fn add_operation(out: &mut Vec<u8>, operation: &Operation) {
             number(out, xxh3_64(&put.key));
             number(out, xxh3_64(&put.value));
             number(out, put.content_type.as_ref().map_or(0, |name| xxh3_64(name.as_bytes())));
+
+            // These fields are hashed only if set, so that a put without them has the same digest in all
+            // builds.
             if put.lease != 0 || put.ttl_ms != 0 {
                 number(out, put.lease);
                 number(out, put.ttl_ms);
@@ -78,13 +84,14 @@ fn add_operation(out: &mut Vec<u8>, operation: &Operation) {
         Operation::RevokeLease(revoke) => message(out, 24, revoke),
         Operation::Expire(expire) => message(out, 25, expire),
         Operation::AcquireLock(acquire) => {
+            // Older builds ignore the description of the holder.
             message(out, 26, &AcquireLock { holder: String::new(), ..acquire.clone() })
         }
         Operation::ReleaseLock(release) => message(out, 27, release),
         Operation::PutRole(put) => message(out, 28, put),
         Operation::AddToken(add) => message(out, 29, add),
         Operation::RevokeTokens(revoke) => message(out, 30, revoke),
-        Operation::EtcdTxn(steps) => message(out, 31, steps),
+        Operation::EtcdTxn(txn) => message(out, 31, txn),
         Operation::KeepLeases(keep) => message(out, 32, keep),
         Operation::Bulk(bulk) => message(out, 33, bulk),
         Operation::PutUser(put) => message(out, 34, put),
@@ -135,11 +142,11 @@ fn add_reply(out: &mut Vec<u8>, reply: &Reply) {
         }
         Some(CommandResult::Txn(done)) => message(out, 20, done),
         Some(CommandResult::RangeDeleted(done)) => message(out, 21, done),
-        Some(CommandResult::LeaseActive(lasts)) => message(out, 22, lasts),
+        Some(CommandResult::LeaseActive(active)) => message(out, 22, active),
         Some(CommandResult::LeaseRevoked(ended)) => message(out, 23, ended),
         Some(CommandResult::NoLease(none)) => message(out, 24, none),
         Some(CommandResult::Expired(expired)) => message(out, 25, expired),
-        Some(CommandResult::LockQueued(place)) => message(out, 26, place),
+        Some(CommandResult::LockQueued(queued)) => message(out, 26, queued),
         Some(CommandResult::LockBusy(busy)) => message(out, 27, busy),
         Some(CommandResult::LockReleased(released)) => message(out, 28, released),
         Some(CommandResult::TxnRejected(rejected)) => message(out, 29, rejected),

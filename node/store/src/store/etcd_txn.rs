@@ -12,14 +12,17 @@ use crate::read::etcd_txn::{EtcdTxnError, Write};
 use crate::read::view::View;
 
 impl Store {
-    pub(crate) fn run_steps(
+    /// Applies an etcd transaction. An invalid transaction gets a rejection, and only a failed read is an
+    /// error.
+    pub(crate) fn run_etcd_txn(
         &mut self,
-        steps: &EtcdTxn,
+        txn: &EtcdTxn,
         caller_name: &str,
     ) -> Result<CommandResult, StoreError> {
-        self.position.revision = self.position.revision.max(steps.revision_min);
+        self.position.revision = self.position.revision.max(txn.revision_min);
+
         let before = self.applied_view();
-        match self.run_on(&before, &steps.steps, caller_name) {
+        match self.run_and_commit(&before, &txn.steps, caller_name) {
             Ok(result) => Ok(result),
             Err(EtcdTxnError::RejectReason(reason)) => Ok(CommandResult::Rejection(reason.into())),
             Err(EtcdTxnError::NoLease(lease)) => {
@@ -30,8 +33,8 @@ impl Store {
     }
 
     /// Returns whether the active overlay (memtable) can serve every read of this transaction.
-    pub(crate) fn has_in_memory(&self, steps: &EtcdTxn) -> bool {
-        steps.few_keys().is_some_and(|keys| keys.into_iter().all(|key| self.is_in_memory(key)))
+    pub(crate) fn has_in_memory(&self, txn: &EtcdTxn) -> bool {
+        txn.few_keys().is_some_and(|keys| keys.into_iter().all(|key| self.is_in_memory(key)))
     }
 
     /// Returns whether a key can be read from the active overlay (memtable) alone.
@@ -40,24 +43,28 @@ impl Store {
         newest.is_some_and(|(_, row)| matches!(row.counters, Counters::Known { .. }))
     }
 
-    fn run_on(
+    /// Runs operations on `before`, and commits their writes if those are within the limits.
+    fn run_and_commit(
         &mut self,
         before: &View,
         steps: &[EtcdOp],
         caller_name: &str,
     ) -> Result<CommandResult, EtcdTxnError> {
-        let (results, written) =
-            before.run_logged(steps, &|lease| self.usable_lease(lease, caller_name).is_some())?;
+        let has_lease = |lease: u64| self.usable_lease(lease, caller_name).is_some();
+        let (results, written) = before.run_logged(steps, &has_lease)?;
+
         let leased =
             written.values().filter_map(|write| write.value.as_ref()).filter(|value| value.lease != 0);
         if let Err(limit) = self.leases.check_key_limit(self.claimant(caller_name), leased.count()) {
             return Ok(limit_reached(limit));
         }
+
         let lengths =
             written.iter().map(|(key, write)| (key, write.value.as_ref().map(|new| new.value.len())));
         if let Some(rejected) = self.quota_rejection(lengths)? {
             return Ok(rejected);
         }
+
         let staged = written.into_iter().map(|(key, Write { step, value })| {
             let change = match value {
                 Some(Value { value, content_type, lease, .. }) => Staged::Put { value, content_type, lease },

@@ -57,15 +57,19 @@ impl Store {
     /// Keeps automatic compaction below `revision` for a while, after a batch of a revert that needs it.
     pub(super) fn extend_hold(&mut self, revision: u64) {
         let now_ms = self.position.time_ms;
-        let is_current =
-            |hold: &Hold| now_ms < hold.until_ms + if hold.until_ms == hold.limit_ms { PAUSE_MS } else { 0 };
-        let (oldest, limit_ms) = self
-            .position
-            .hold
-            .filter(is_current)
-            .map_or((revision, now_ms + HOLD_MS_MAX), |hold| (hold.revision, hold.limit_ms));
-        self.position.hold =
-            Some(Hold { revision: oldest.min(revision), until_ms: limit_ms.min(now_ms + HOLD_MS), limit_ms });
+
+        // A hold that has reached its limit still counts during the pause, so that no new one can start.
+        let is_current = |hold: &Hold| {
+            let pause_ms = if hold.until_ms == hold.limit_ms { PAUSE_MS } else { 0 };
+            now_ms < hold.until_ms + pause_ms
+        };
+        let (oldest, limit_ms) = match self.position.hold.filter(is_current) {
+            Some(hold) => (hold.revision.min(revision), hold.limit_ms),
+            None => (revision, now_ms + HOLD_MS_MAX),
+        };
+
+        let until_ms = limit_ms.min(now_ms + HOLD_MS);
+        self.position.hold = Some(Hold { revision: oldest, until_ms, limit_ms });
     }
 
     fn active_hold(&self) -> Option<Hold> {
@@ -76,15 +80,15 @@ impl Store {
     /// compaction.
     pub fn leader_hints(&self) -> LeaderHints {
         let Position { revision, compacted, .. } = self.position;
+
         let hold_ms = self.active_hold().map(|hold| hold.until_ms);
         let count_ms = self.next_to_count().map(|_| 0);
+        let cleanups_ms = [self.replies.next_expiry_ms(), self.sessions.next_expiry_ms(), hold_ms, count_ms];
+
         LeaderHints {
             feature_level: self.position.level(),
             due_ms: self.leases.next_due_ms(),
-            cleanup_ms: [self.replies.next_expiry_ms(), self.sessions.next_expiry_ms(), hold_ms, count_ms]
-                .into_iter()
-                .flatten()
-                .min(),
+            cleanup_ms: cleanups_ms.into_iter().flatten().min(),
             wants_compaction: self.wants_compaction(),
             extra_history: self.allowed(self.extra_history()),
             trim: self.trim,
@@ -102,11 +106,16 @@ impl Store {
     /// Returns the revision to which the leader should propose a compaction, if history exceeds its limits.
     pub fn wants_compaction(&self) -> Option<u64> {
         let time_ms = self.position.time_ms;
+
+        // The minimum age restricts compaction by count. `None` is less than any revision, so either can
+        // prevent it.
         let mut by_count = self.extra_history();
         if by_count.is_some() && self.config.history_min_age_ms > 0 && self.position.level() >= STAMPS_LEVEL {
             by_count = by_count.min(periods::releasable(&self.durable.periods, time_ms, &self.config));
         }
-        self.allowed(by_count.max(self.ages.old(time_ms, self.config.history_age_ms)))
+
+        let by_age = self.ages.old(time_ms, self.config.history_age_ms);
+        self.allowed(by_count.max(by_age))
     }
 
     /// Returns how far an automatic compaction towards `wanted` may go, or `None` if it would discard
@@ -121,7 +130,7 @@ impl Store {
     fn extra_history(&self) -> Option<u64> {
         let Position { revision, compacted, time_ms, client_compacts_until_ms, .. } = self.position;
         let kept = self.config.history_revisions;
-        (time_ms >= client_compacts_until_ms && revision - compacted > kept + kept / 5)
-            .then(|| revision - kept)
+        let is_due = time_ms >= client_compacts_until_ms && revision - compacted > kept + kept / 5;
+        is_due.then(|| revision - kept)
     }
 }

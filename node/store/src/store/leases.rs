@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Store;
-use super::batch::{Staged, Staging, limit_reached, no_lease, system_tables_and_leases};
+use super::batch::{Staged, Staging, limit_reached, no_lease};
+use super::{Store, system_tables};
 use crate::access::Scope;
 use crate::command::{
     AcquireLock, CommandResult, Expire, Expired, GrantLease, KeepLease, KeepLeases, LeaseActive,
@@ -37,9 +37,10 @@ impl Store {
         if let Err(limit) = self.leases.check_lease_limit(self.claimant(caller_name)) {
             return limit_reached(limit);
         }
+
         let now_ms = self.position.time_ms;
-        let (mut system, leases) = system_tables_and_leases!(self);
-        leases.grant(&mut system, now_ms, lease, grant.ttl_ms, LeaseKind::Granted, caller_name);
+        let mut system = system_tables!(self);
+        self.leases.grant(&mut system, now_ms, lease, grant.ttl_ms, LeaseKind::Granted, caller_name);
         CommandResult::LeaseActive(LeaseActive { lease, ttl_ms: grant.ttl_ms })
     }
 
@@ -49,12 +50,19 @@ impl Store {
         if !owner.is_empty() && owner == caller_name {
             return true;
         }
-        let (rights, last_clear) = (self.access.rights_of(caller_name), self.position.last_clear);
-        rights.is_admin()
-            || owner.is_empty()
-                && (self.leases.attached(number, usize::MAX).iter())
-                    .filter(|(_, revision)| *revision > last_clear)
-                    .all(|(key, _)| rights.check(Permission::Write, Scope::One(key)).is_ok())
+
+        let rights = self.access.rights_of(caller_name);
+        if rights.is_admin() {
+            return true;
+        }
+        if !owner.is_empty() {
+            return false;
+        }
+
+        // Keys that a clear has deleted may still be attached, and do not count.
+        let attached = self.leases.attached(number, usize::MAX);
+        let mut keys = attached.iter().filter(|(_, revision)| *revision > self.position.last_clear);
+        keys.all(|(key, _)| rights.check(Permission::Write, Scope::One(key)).is_ok())
     }
 
     /// Returns the lease if this caller may attach keys and locks to it.
@@ -62,22 +70,23 @@ impl Store {
         self.leases.usable(number).filter(|lease| self.may_use(number, &lease.owner, caller_name))
     }
 
+    /// Renews a lease. A lease that the caller may not use is reported as missing.
     pub(crate) fn keep_lease(&mut self, keep: &KeepLease, caller_name: &str) -> CommandResult {
-        let (now_ms, lease) = (self.position.time_ms, keep.lease);
-        let Some(found) =
-            self.leases.active(lease).filter(|found| self.may_use(lease, &found.owner, caller_name))
-        else {
-            return no_lease(lease);
-        };
-        let lasts = LeaseActive { lease, ttl_ms: found.ttl_ms };
+        let lease = keep.lease;
+        let usable = self.leases.active(lease).filter(|found| self.may_use(lease, &found.owner, caller_name));
+        let Some(found) = usable else { return no_lease(lease) };
+        let renewed = LeaseActive { lease, ttl_ms: found.ttl_ms };
+
         // An administrator needs no ownership, and may be renewing the lease for its holder.
         let leaves_unowned = found.owner.is_empty()
             && self.position.level() >= UNOWNED_LEASES_LEVEL
             && !self.access.anonymous().is_admin()
             && self.access.rights_of(caller_name).is_admin();
-        let (mut system, leases) = system_tables_and_leases!(self);
-        leases.keep(&mut system, now_ms, lease, found, if leaves_unowned { "" } else { caller_name });
-        CommandResult::LeaseActive(lasts)
+        let claiming_name = if leaves_unowned { "" } else { caller_name };
+
+        let mut system = system_tables!(self);
+        self.leases.keep(&mut system, self.position.time_ms, lease, found, claiming_name);
+        CommandResult::LeaseActive(renewed)
     }
 
     pub(crate) fn keep_leases(&mut self, keep: &KeepLeases, caller_name: &str) -> CommandResult {
@@ -95,8 +104,11 @@ impl Store {
         if !self.leases.active(lease).is_some_and(|found| self.may_use(lease, &found.owner, caller_name)) {
             return Ok(no_lease(lease));
         }
+
+        // If the lease has more keys than this, it stays due, and the next expiry continues.
         let mut staged = Staging::new();
-        self.end_lease(lease, &mut (revoke.keys_max as usize), &mut staged);
+        let mut key_budget = revoke.keys_max as usize;
+        self.end_lease(lease, &mut key_budget, &mut staged);
         let deleted = self.write_staged(staged)?.len() as u64;
         Ok(CommandResult::LeaseRevoked(LeaseRevoked { lease, deleted, revision: self.position.revision }))
     }
@@ -108,12 +120,16 @@ impl Store {
         let limit = expire.limit as usize;
         let total = if self.position.level() >= SHARES_LEVEL { EXPIRY_SHARES * limit } else { limit };
         let mut all = ExpiryBudget { ends: total, keys: total };
-        let (mut staged, mut owners) = (Staging::new(), BTreeMap::<Arc<str>, ExpiryBudget>::new());
+        let mut owners = BTreeMap::<Arc<str>, ExpiryBudget>::new();
+        let mut staged = Staging::new();
+
         while all.ends > 0 {
+            // Take the earliest deadline among the owners that have budget left.
             let next =
                 self.leases.due(now_ms).find(|(owner, _)| owners.get(owner).is_none_or(|own| own.ends > 0));
             let Some((owner, due)) = next else { break };
             let own = owners.entry(owner).or_insert(ExpiryBudget { ends: limit, keys: limit });
+
             let keys_max = own.keys.min(all.keys);
             let mut keys_left = keys_max;
             let is_complete = match due {
@@ -123,10 +139,13 @@ impl Store {
                     true
                 }
             };
+
             for budget in [&mut *own, &mut all] {
                 budget.keys -= keys_max - keys_left;
                 budget.ends -= usize::from(is_complete);
             }
+
+            // A lease with keys left stays due, so skip its owner for the rest of this command.
             if !is_complete {
                 own.ends = 0;
                 if all.keys == 0 {
@@ -134,39 +153,48 @@ impl Store {
                 }
             }
         }
+
         let deleted = self.write_staged(staged)?.len() as u64;
+
+        // The leader also proposes expiries to count the existing keys of a new quota.
         self.count_for_quota()?;
-        let (ended, revision) = ((total - all.ends) as u64, self.position.revision);
-        Ok(CommandResult::Expired(Expired { ended, deleted, revision }))
+
+        let ended = (total - all.ends) as u64;
+        Ok(CommandResult::Expired(Expired { ended, deleted, revision: self.position.revision }))
     }
 
     /// Ends a lease, releases its locks and deletes up to `key_budget` of its keys. Returns whether no keys
     /// are left.
     fn end_lease(&mut self, lease: u64, key_budget: &mut usize, staged: &mut Staging) -> bool {
-        let last_clear = self.position.last_clear;
+        // Fetch one key more than the budget allows, to learn whether any will remain.
         let mut attached = self.leases.attached(lease, key_budget.saturating_add(1));
         let is_complete = attached.len() <= *key_budget;
         attached.truncate(*key_budget);
         *key_budget -= attached.len();
+
+        let last_clear = self.position.last_clear;
+        let mut system = system_tables!(self);
         for (key, revision) in attached {
-            if revision > last_clear {
-                // Do not delete a key with the ending lease if a put in the same write batch detaches the key
-                // from that lease.
-                match staged.get(&key) {
-                    Some(Staged::Put { lease: next, .. }) if *next != lease => {}
-                    _ => drop(staged.insert(key, Staged::Delete)),
-                }
-            } else {
-                let (mut system, leases) = system_tables_and_leases!(self);
-                leases.detach(&mut system, &key, last_clear);
+            // A clear has already deleted this key, and left only its attachment.
+            if revision <= last_clear {
+                self.leases.detach(&mut system, &key, last_clear);
+                continue;
+            }
+
+            // Do not delete a key that a put in the same write batch detaches from this lease.
+            let leaves_lease =
+                matches!(staged.get(&key), Some(Staged::Put { lease: next, .. }) if *next != lease);
+            if !leaves_lease {
+                staged.insert(key, Staged::Delete);
             }
         }
-        let (mut system, leases) = system_tables_and_leases!(self);
+
         if is_complete {
-            leases.drop_lease(&mut system, lease);
+            self.leases.drop_lease(&mut system, lease);
         } else {
-            leases.mark_ended(&mut system, lease);
+            self.leases.mark_ended(&mut system, lease);
         }
+
         // The ending lease's locks are released at once, even if some of its keys remain to be deleted.
         self.remove_lock_requests_of(lease, staged);
         is_complete
@@ -181,6 +209,7 @@ impl Store {
         }
     }
 
+    /// Queues a lock request with the fencing token `index`, and grants the lock if it is free.
     pub(crate) fn acquire_lock(
         &mut self,
         index: u64,
@@ -195,10 +224,14 @@ impl Store {
                 None => return Ok(no_lease(lease)),
             },
         };
+
         let ahead = self.leases.table.queue_length(&acquire.name);
-        if let (0, Some((token, _))) = (acquire.wait_ms, self.leases.holder(&acquire.name)) {
+        if acquire.wait_ms == 0
+            && let Some((token, _)) = self.leases.holder(&acquire.name)
+        {
             return Ok(CommandResult::LockBusy(LockBusy { token }));
         }
+
         // Store the access token's ID only from `EFFECTS_LEVEL` on. An older build would not store it, and
         // the members would later disagree about the lock waiter's authorization.
         let token_id = if self.checks_effects() { token_id.to_owned() } else { String::new() };
@@ -207,20 +240,24 @@ impl Store {
             token_id,
             ..LockRequest::new(acquire, index, self.position.time_ms, caller_name)
         };
+
         if let Err(limit) = self.leases.check_lock_limit(self.claimant(caller_name), &request) {
             return Ok(limit_reached(limit));
         }
         if let Some(rejected) = self.lock_quota_rejection(&request)? {
             return Ok(rejected);
         }
+
+        // Queue the request. Granting it stages the put of its holder key, if it has one.
         let lease = request.lease;
-        let (mut system, leases) = system_tables_and_leases!(self);
-        leases.add_request(&mut system, index, request.clone());
+        let mut system = system_tables!(self);
+        self.leases.add_request(&mut system, index, request.clone());
         let mut staged = Staging::new();
         if ahead == 0 {
             self.grant_lock(index, request, &mut staged);
         }
         self.write_staged(staged)?;
+
         let revision = self.position.revision;
         Ok(CommandResult::LockQueued(LockQueued { token: index, lease, ttl_ms, ahead, revision }))
     }
@@ -229,6 +266,7 @@ impl Store {
         let token = release.token;
         let released = self.leases.lock_of(token).is_some_and(|name| name == release.name);
         let held = released && self.leases.holder(&release.name).is_some_and(|(first, _)| first == token);
+
         let mut staged = Staging::new();
         if released {
             self.remove_lock_request(token, &mut staged);
@@ -239,11 +277,13 @@ impl Store {
 
     /// Removes a lock request. If it held the lock, grants the lock to the next authorized waiter.
     fn remove_lock_request(&mut self, token: u64, staged: &mut Staging) {
-        let (mut system, leases) = system_tables_and_leases!(self);
-        let Some(request) = leases.remove_request(&mut system, token) else { return };
+        let mut system = system_tables!(self);
+        let Some(request) = self.leases.remove_request(&mut system, token) else { return };
         if !request.held {
             return;
         }
+
+        // Clean up after the holder: delete its key, and end the lease that was created for it.
         if !request.key.is_empty() && self.owns_holder_key(&request, staged) {
             staged.insert(request.key.clone(), Staged::Delete);
         }
@@ -251,12 +291,14 @@ impl Store {
             self.end_own_lease(token, &request, staged);
             self.remove_lock_requests_of(token, staged);
         }
+
+        // Hand the lock over, and drop the waiters that have lost their permission to hold it.
         while let Some((next, request)) = self.leases.holder(&request.name).filter(|(_, next)| !next.held) {
             if self.access.may_hold(next, &request, self.position.time_ms) {
                 return self.grant_lock(next, request, staged);
             }
-            let (mut system, leases) = system_tables_and_leases!(self);
-            leases.remove_request(&mut system, next); // The next lock waiter has lost its permission to hold the lock.
+            let mut system = system_tables!(self);
+            self.leases.remove_request(&mut system, next);
         }
     }
 
@@ -265,17 +307,20 @@ impl Store {
     fn end_own_lease(&mut self, lease: u64, request: &LockRequest, staged: &mut Staging) {
         let last_clear = self.position.last_clear;
         let attached = self.leases.attached(lease, 2);
-        let has_others = attached.iter().any(|(key, _)| *key != request.key);
-        let (mut system, leases) = system_tables_and_leases!(self);
-        if !has_others {
-            // A key with a staged deletion is detached from its lease when the batch is written.
-            if !attached.is_empty() && !matches!(staged.get(&request.key), Some(Staged::Delete)) {
-                leases.detach(&mut system, &request.key, last_clear);
-            }
-            leases.drop_lease(&mut system, lease);
-        } else {
-            leases.mark_ended(&mut system, lease);
+        let has_other_keys = attached.iter().any(|(key, _)| *key != request.key);
+
+        // The next expiry deletes any other keys.
+        let mut system = system_tables!(self);
+        if has_other_keys {
+            self.leases.mark_ended(&mut system, lease);
+            return;
         }
+
+        // A key with a staged deletion is detached from its lease when the batch is written.
+        if !attached.is_empty() && !matches!(staged.get(&request.key), Some(Staged::Delete)) {
+            self.leases.detach(&mut system, &request.key, last_clear);
+        }
+        self.leases.drop_lease(&mut system, lease);
     }
 
     /// Returns whether the key that the lock request set as holder is still attached to the request's lease,
@@ -291,11 +336,14 @@ impl Store {
     /// Grants the lock to the request at the head of its queue.
     fn grant_lock(&mut self, token: u64, request: LockRequest, staged: &mut Staging) {
         let now_ms = self.position.time_ms;
-        let (mut system, leases) = system_tables_and_leases!(self);
+        let mut system = system_tables!(self);
+
+        // A request's own lease starts only here, so that waiting does not use up its TTL.
         if request.owns_lease(token) {
-            leases.grant(&mut system, now_ms, token, request.ttl_ms, LeaseKind::OfLock, &request.owner);
+            self.leases.grant(&mut system, now_ms, token, request.ttl_ms, LeaseKind::OfLock, &request.owner);
         }
-        leases.hold(&mut system, now_ms, token, request.clone());
+        self.leases.hold(&mut system, now_ms, token, request.clone());
+
         if !request.key.is_empty() {
             let LockRequest { key, value, lease, .. } = request;
             staged.insert(key, Staged::Put { value, content_type: None, lease });

@@ -62,7 +62,7 @@ use crate::tables::quotas::Accounts;
 use crate::tables::replies::{Admission, Replies};
 use crate::tables::sessions::{SessionLimits, Sessions};
 use crate::tables::space::TableSpace;
-use crate::tables::system_rows::{SystemRows, SystemTables};
+use crate::tables::system_rows::SystemRows;
 
 /// The replicated state machine: the keyspace, the system tables and their persistence.
 pub struct Store {
@@ -100,6 +100,19 @@ pub struct Store {
 /// The overlay (memtable) is flushed once the log entries applied to it add up to this multiple of its
 /// maximum size, even if they added little to it.
 const LOG_TO_OVERLAY: usize = 2;
+
+/// Borrows a store's system tables, and leaves its other fields accessible. A method would borrow the whole
+/// store.
+macro_rules! system_tables {
+    ($store:expr) => {
+        $crate::tables::system_rows::SystemTables {
+            active: &mut $store.active.system,
+            frozen: $store.frozen.as_ref().map(|frozen| &frozen.system),
+            row_store: &*$store.layers.row_store,
+        }
+    };
+}
+pub(crate) use system_tables;
 
 /// The parts of the active overlay (memtable) that only the writer uses.
 #[derive(Default)]
@@ -147,24 +160,17 @@ impl Store {
         config: StoreConfig,
     ) -> Result<Store, StoreError> {
         let durable = Durable::read(snapshot.get(META_KEY)?)?;
+
+        // Load the system tables into memory.
         let replies = Replies::open(snapshot, config.reply_ttl_ms, config.reply_limit)?;
-        let limits = SessionLimits {
-            ttl_ms: config.session_ttl_ms,
-            sessions: config.session_limit,
-            replies: config.session_reply_limit,
-        };
-        let sessions = Sessions::open(snapshot, limits)?;
-        let limits = LeaseLimits {
-            leases: config.lease_limit,
-            keys: config.leased_key_limit,
-            requests: config.lock_limit,
-            request_bytes: config.lock_bytes_limit,
-        };
-        let leases = Leases::open(snapshot, limits)?;
+        let sessions = Sessions::open(snapshot, SessionLimits::new(&config))?;
+        let leases = Leases::open(snapshot, LeaseLimits::new(&config))?;
         let access = Arc::new(Access::open(snapshot)?);
         let prefixes = Arc::new(PrefixRules::open(snapshot)?);
         let accounts = Arc::new(Accounts::open(snapshot)?);
         let table_space = Arc::new(TableSpace::new(&leases, &replies, &sessions));
+
+        // The keys stay in the row store, beneath an empty overlay.
         let layers = Layers {
             active: Arc::default(),
             frozen: None,
@@ -188,6 +194,7 @@ impl Store {
             crowded: Vec::new(),
             kept: None,
         }));
+
         let mut store = Store {
             row_store,
             config,
@@ -212,6 +219,7 @@ impl Store {
             flushes: 0,
             scratch: Vec::new(),
         };
+
         store.plan_trim();
         store.publish();
         Ok(store)
@@ -269,48 +277,73 @@ impl Store {
     pub fn apply_in_memory(&mut self, index: u64, entry: &Bytes) -> Result<Option<Reply>, ApplyError> {
         let (time_ms, command) = decode(index, entry)?;
         let now_ms = self.position.time_ms.max(time_ms);
-        let is_blind = command.request.is_none()
-            && match &command.operation {
-                Some(Operation::Put(put)) => {
-                    put.is_blind() && (!self.prefixes.is_counted(&put.key) || self.is_in_memory(&put.key))
-                }
-                Some(Operation::GrantLease(_) | Operation::KeepLease(_) | Operation::KeepLeases(_)) => true,
-                Some(Operation::Increment(increment)) => self.is_in_memory(&increment.key),
-                Some(Operation::EtcdTxn(steps)) => self.has_in_memory(steps),
-                _ => false,
-            };
-        if !is_blind || self.replies.has_expired(now_ms) || self.sessions.has_expired(now_ms) {
+
+        // Every command first removes expired replies and sessions, which reads their rows.
+        if !self.needs_only_memory(&command)
+            || self.replies.has_expired(now_ms)
+            || self.sessions.has_expired(now_ms)
+        {
             return Ok(None);
         }
+
         self.active.entry_bytes += entry.len();
         self.apply_decoded(index, time_ms, command).map(Some)
     }
 
+    /// Returns whether a command is known not to read the row store.
+    fn needs_only_memory(&self, command: &Command) -> bool {
+        // Deduplication may have to read recorded replies.
+        if command.request.is_some() {
+            return false;
+        }
+
+        match &command.operation {
+            // Under a quota, even a blind put reads the length of the old value.
+            Some(Operation::Put(put)) => {
+                put.is_blind() && (!self.prefixes.is_counted(&put.key) || self.is_in_memory(&put.key))
+            }
+            Some(Operation::GrantLease(_) | Operation::KeepLease(_) | Operation::KeepLeases(_)) => true,
+            Some(Operation::Increment(increment)) => self.is_in_memory(&increment.key),
+            Some(Operation::EtcdTxn(txn)) => self.has_in_memory(txn),
+            _ => false,
+        }
+    }
+
+    /// Applies a decoded command: advances the cluster time, authorizes and runs the command, stamps its
+    /// revision, and extends the digest.
     fn apply_decoded(&mut self, index: u64, time_ms: u64, command: Command) -> Result<Reply, ApplyError> {
         self.assert_next(index);
         let Command { request, operation, caller, provenance, table_bytes_max } = command;
         let revision_before = self.position.revision;
         let operation = operation.ok_or(ApplyError::Unknown { index, what: "an operation" })?;
+
         // A timestamp that runs backwards is a bug in the leader, but it must not revive expired replies.
         self.position.time_ms = self.position.time_ms.max(time_ms);
         self.expire().map_err(|source| ApplyError::Store { index, source })?;
+
+        // Authorize before deduplicating, so that a caller that has lost its permission cannot get a recorded
+        // reply by retrying.
         let rejected = self.missing_permission(caller.as_ref(), &operation);
         let caller_name = caller.as_ref().map_or("", |caller| &caller.name);
         let reply = match rejected {
             Some(missing) => rejection(CommandResult::Forbidden(missing)),
             None => self.apply_request(index, request, &operation, caller.as_ref(), table_bytes_max)?,
         };
+
         self.ages.sample(self.position.time_ms, self.position.revision, self.config.history_age_ms);
         if self.position.revision > revision_before {
             if let Some(revision) = provenance.as_ref().and_then(|provenance| provenance.reverts) {
                 self.extend_hold(revision);
             }
-            // etcd's API skips revision 1 of a new store.
+
+            // etcd's API skips revision 1 of a new store. A skipped revision is stamped as having no time.
             for _ in revision_before + 1..self.position.revision {
                 self.stamp_revision(command::Provenance::default(), &operation, None);
             }
             self.stamp_revision(provenance.unwrap_or_default(), &operation, caller.as_ref());
         }
+
+        // Even a rejected command advances the index and the digest.
         self.position.applied_index = index;
         self.position.digest = digest::advance(
             &mut self.scratch,
@@ -336,13 +369,10 @@ impl Store {
         assert!(index == applied + 1, "entry {index} is applied after entry {applied}");
     }
 
+    /// Removes some of the recorded replies and sessions that have expired.
     fn expire(&mut self) -> Result<(), StoreError> {
         let now_ms = self.position.time_ms;
-        let mut system = SystemTables {
-            active: &mut self.active.system,
-            frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
-            row_store: &*self.layers.row_store,
-        };
+        let mut system = system_tables!(self);
         self.replies.expire(&mut system, now_ms)?;
         self.sessions.expire(&mut system, now_ms)
     }
@@ -359,38 +389,31 @@ impl Store {
         let Some(request) = request else {
             return self.apply_operation(index, operation, caller, table_bytes_max);
         };
+
+        // Check whether the request is new, and whether there is capacity to record its reply.
         let caller_name = caller.map_or("", |caller| &caller.name);
         let now_ms = self.position.time_ms;
-        let (claimant, allowance) =
-            (self.claimant(caller_name), self.reply_allowance(operation, table_bytes_max));
-        let admission = {
-            let mut system = SystemTables {
-                active: &mut self.active.system,
-                frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
-                row_store: &*self.layers.row_store,
-            };
-            match &request {
-                RequestId::Key(id) => {
-                    self.replies.admit(&mut system, &self.position, &id.key, &id.fingerprint, allowance)
-                }
-                RequestId::Session(id) => self.sessions.admit(&mut system, now_ms, id, claimant, allowance),
+        let claimant = self.claimant(caller_name);
+        let allowance = self.reply_allowance(operation, table_bytes_max);
+        let mut system = system_tables!(self);
+        let admission = match &request {
+            RequestId::Key(id) => {
+                self.replies.admit(&mut system, &self.position, &id.key, &id.fingerprint, allowance)
             }
-            .map_err(|source| ApplyError::Store { index, source })?
+            RequestId::Session(id) => self.sessions.admit(&mut system, now_ms, id, claimant, allowance),
         };
-        match admission {
+        match admission.map_err(|source| ApplyError::Store { index, source })? {
             Admission::New => {}
             Admission::Replay(reply) => return Ok(Reply { replayed: true, ..reply }),
             Admission::Mismatch => return Ok(rejection(CommandResult::RequestMismatch(Nothing {}))),
             Admission::Full => return Ok(rejection(CommandResult::ReplyTableFull(Nothing {}))),
             Admission::Expired => return Ok(rejection(CommandResult::SessionExpired(Nothing {}))),
         }
+
         let reply = self.apply_operation(index, operation, caller, table_bytes_max)?;
+
         if reply.is_recorded() {
-            let mut system = SystemTables {
-                active: &mut self.active.system,
-                frozen: self.frozen.as_ref().map(|frozen| &frozen.system),
-                row_store: &*self.layers.row_store,
-            };
+            let mut system = system_tables!(self);
             match &request {
                 RequestId::Key(id) => {
                     self.replies.record(&mut system, &self.position, &id.key, &id.fingerprint, &reply);
@@ -478,25 +501,27 @@ impl Store {
     /// The caller must run the returned flush job on another thread, retry it while the disk is full, and
     /// pass its result to [`Store::handle_flushed`]. Any other failure is fatal to the node.
     pub fn maybe_rotate(&mut self) -> Option<FlushJob> {
-        let full = self.active_bytes() >= self.config.overlay_bytes;
+        let is_full = self.active_bytes() >= self.config.overlay_bytes;
         // Even log entries that change nothing stay in the log and in the leader's memory until a memtable
         // flush.
-        let old = self.applied_index() - self.durable_index() >= self.config.overlay_entries
+        let is_old = self.applied_index() - self.durable_index() >= self.config.overlay_entries
             || self.active.batches >= self.config.overlay_batches
             || self.active.entry_bytes >= LOG_TO_OVERLAY * self.config.overlay_bytes;
-        let sweep = self.durable.sweep_is_behind();
-        if full || old || sweep { self.force_rotate() } else { None }
+        let has_garbage = self.durable.sweep_is_behind();
+
+        if is_full || is_old || has_garbage { self.force_rotate() } else { None }
     }
 
     /// Freezes the overlay (memtable) if a flush could remove rows that a compaction or clear (delete-all)
     /// has made unreadable. With few writes, [`Store::maybe_rotate`] alone could delay their removal for a
     /// long time.
     pub fn rotate_to_sweep(&mut self) -> Option<FlushJob> {
-        let (applied, durable) = (&self.position, &self.durable.position);
-        let more = applied.compacted > durable.compacted
+        let applied = &self.position;
+        let durable = &self.durable.position;
+        let has_new_garbage = applied.compacted > durable.compacted
             || applied.last_clear > durable.last_clear
             || self.active.has_changed_prefixes;
-        if more { self.force_rotate() } else { None }
+        if has_new_garbage { self.force_rotate() } else { None }
     }
 
     /// Takes a new snapshot of the row store if the current one pins obsolete files.
@@ -505,6 +530,7 @@ impl Store {
         if !self.layers.row_store.is_outdated() || self.damage().is_some() {
             return;
         }
+
         let renew = || self.layers.row_store.renewed(self.row_store.snapshot());
         let renewed = match &self.frozen {
             None => Some(renew()),
@@ -512,6 +538,7 @@ impl Store {
             // memtable's rows, which would count twice.
             Some(frozen) => frozen.progress.if_waiting(renew),
         };
+
         if let Some(row_store) = renewed {
             self.layers.row_store = row_store;
             self.publish_again();
@@ -521,12 +548,14 @@ impl Store {
     /// Freezes the overlay (memtable) for a flush, unless a flush is running or there is nothing to flush.
     /// Used at shutdown and before a snapshot.
     pub fn force_rotate(&mut self) -> Option<FlushJob> {
-        if self.frozen.is_some()
-            || self.damage().is_some()
-            || (self.durable.position == self.position && !self.durable.sweep_is_behind())
-        {
+        if self.frozen.is_some() || self.damage().is_some() {
             return None;
         }
+        if self.durable.position == self.position && !self.durable.sweep_is_behind() {
+            return None;
+        }
+
+        // Start an empty overlay. Reads keep using the frozen one until its flush has ended.
         let bytes = self.active_bytes();
         let active = std::mem::take(&mut self.active);
         let next = Arc::new(self.layers.active.successor());
@@ -544,6 +573,7 @@ impl Store {
         });
         self.layers.frozen = Some(Arc::clone(&frozen.overlay));
         self.frozen = Some(Arc::clone(&frozen));
+
         Some(FlushJob {
             row_store: Arc::clone(&self.row_store),
             durable: self.durable.clone(),
@@ -575,20 +605,25 @@ impl Store {
         if expected != Some(index) && index < self.durable_index() {
             return Ok(());
         }
+
         let frozen = self.frozen.take();
         assert!(expected == Some(index), "a flush up to {index} ended, expected was {expected:?}");
         let outcome = frozen.as_ref().and_then(|frozen| frozen.progress.outcome());
         let Some(durable) = outcome else {
             panic!("the flush up to {index} is said to have ended, and has not")
         };
+
         self.layers.sweep = Arc::new(durable.sweep.clone());
         self.durable = durable;
         self.plan_trim();
         self.flushes += 1;
+
+        // The frozen overlay's rows are in the row store, so a new snapshot replaces the overlay.
         self.retired = frozen.map(|frozen| (frozen, self.layers.row_store.cache()));
         self.layers.frozen = None;
         self.layers.flushed_revision = self.durable.position.revision;
         self.layers.row_store = CachedRows::of(self.row_store.snapshot());
+
         // A published state older than the flush needs the previous snapshot of the row store, because the
         // new snapshot has only the newest change of each key. In that case, the next `publish` switches to
         // the new snapshot.
@@ -623,14 +658,18 @@ impl Store {
     /// Replaces the whole state with a received snapshot, durably. The snapshot must be newer than the
     /// applied state. Waits for a running flush, and cancels a flush that has not started.
     pub fn install_snapshot(&mut self, staged: StagedSnapshot) -> Result<(), StoreError> {
-        let (snapshot, applied) = (staged.index(), self.applied_index());
+        let snapshot = staged.index();
+        let applied = self.applied_index();
         if snapshot <= applied {
             return Err(StoreError::StaleSnapshot { snapshot, applied });
         }
+
+        // A flush of the old state must not write to the new one.
         if let Some(frozen) = &self.frozen {
             frozen.progress.abandon();
         }
         staged.finish()?;
+
         let installed = Store::open(Arc::clone(&self.row_store), self.config.clone())?;
         let at = installed.applied_index();
         assert!(at == snapshot, "a snapshot at {snapshot} was installed, the row store is at {at}");
@@ -644,9 +683,13 @@ impl Store {
     /// # Panics
     /// If `other` is behind this store.
     pub fn resume_from(&mut self, other: Store) {
-        let (from, to) = (self.applied_index(), other.applied_index());
+        let from = self.applied_index();
+        let to = other.applied_index();
         assert!(from <= to, "the store would go back from index {from} to {to}");
-        let (published, flushes) = (Arc::clone(&self.published), self.flushes);
+
+        // Existing readers hold this store's `published`, so it must survive the replacement.
+        let published = Arc::clone(&self.published);
+        let flushes = self.flushes;
         *self = Store { published, flushes, ..other };
         self.publish();
     }

@@ -30,34 +30,48 @@ impl Store {
         index: u64,
         put: &PutPrefixRule,
     ) -> Result<CommandResult, StoreError> {
-        let (prefix, rule) = (&put.prefix, put.rule.unwrap_or_default());
+        let prefix = &put.prefix;
+        let rule = put.rule.unwrap_or_default();
         let old = self.prefixes.all().get(prefix).cloned();
-        let (existed, old) = (old.is_some(), old.unwrap_or_default());
+        let existed = old.is_some();
+        let old = old.unwrap_or_default();
+
         if put.rule.is_some() && !existed && self.prefixes.all().len() >= self.config.prefix_rule_limit {
             return Ok(limit_reached(Limit::PrefixRules));
         }
+
+        // A key can have only one floor, so kept prefixes must not contain each other.
         let keeps = rule.keep_history_bytes.is_some() && prefix != EACH_FOLDER;
         let overlaps =
             |other: &Bytes| other != prefix && (other.starts_with(prefix) || prefix.starts_with(other));
         if keeps && let Some((other, _)) = self.prefixes.kept().find(|(other, _)| overlaps(other)) {
             return Ok(CommandResult::PrefixOverlap(PrefixOverlap { other: other.clone() }));
         }
-        let new = KeptHistory::from_floor(index, self.position.compacted, &self.position);
+
+        // Changing a quota's limits keeps its count. A new quota counts the existing keys from the start.
         let uncounted = if rule.has_quota() == old.rule.has_quota() {
             old.uncounted
         } else {
             self.accounts.reset(&mut self.active.system, prefix);
             rule.has_quota().then(Bytes::new)
         };
-        let kept = keeps.then(|| old.kept.unwrap_or(new));
+
+        // A newly kept history starts at the oldest revision that is still readable.
+        let new_history = KeptHistory::from_floor(index, self.position.compacted, &self.position);
+        let kept = keeps.then(|| old.kept.unwrap_or(new_history));
+
         self.set_prefix(prefix, put.rule.map(|rule| PrefixState { rule, uncounted, kept }));
         self.count_for_quota()?;
         Ok(CommandResult::PrefixRuleChanged(PrefixRuleChanged { existed }))
     }
 
     pub(super) fn compact_kept(&mut self, compact: &CompactKept) -> Result<CommandResult, StoreError> {
-        let (id, floor) = (compact.id, compact.revision.min(self.position.revision));
+        let id = compact.id;
+        let floor = compact.revision.min(self.position.revision);
+
+        // No floor may be above the compacted revision, so compact the common history first.
         let compacted = self.compact(&Compact::at(floor))?;
+
         let found = self.prefixes.kept().find(|(_, kept)| kept.id == id && kept.floor < floor);
         if let Some(prefix) = found.map(|(prefix, _)| prefix.clone()) {
             let kept = Some(KeptHistory::from_floor(id, floor, &self.position));
@@ -73,6 +87,7 @@ impl Store {
             Some(state) => self.active.system.put(row_key, state.encode_to_vec().into(), false),
             None => self.active.system.delete(row_key),
         }
+
         Arc::make_mut(&mut self.prefixes).set(prefix, state);
         self.active.has_changed_prefixes = true;
         self.plan_trim();
@@ -83,11 +98,11 @@ impl Store {
         self.trim = self.prefixes.all().values().find_map(|state| {
             let KeptHistory { id, floor, .. } = state.kept?;
             let journal = self.durable.sweep.journals.get(&id)?;
+
+            // The last flush computed `trim_to`, and the budget or the floor may have changed since.
             let is_current = state.rule.keep_history_bytes == Some(journal.budget_bytes);
-            journal
-                .trim_to
-                .filter(|revision| is_current && *revision > floor)
-                .map(|revision| CompactKept { id, revision })
+            let revision = journal.trim_to.filter(|revision| is_current && *revision > floor)?;
+            Some(CompactKept { id, revision })
         });
     }
 
@@ -107,21 +122,27 @@ impl Store {
         } else {
             (AccountKind::Prefix, name.clone())
         };
-        let (start, end) =
-            (state.uncounted.take().unwrap_or_default().max(prefix.clone()), end_of_prefix(&prefix));
-        let (view, end) = (self.applied_view(), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
+
+        // Continue where the last batch stopped.
+        let start = state.uncounted.take().unwrap_or_default().max(prefix.clone());
+        let end = end_of_prefix(&prefix);
+        let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let view = self.applied_view();
         for (counted, item) in view.scan(Bound::Included(&start), end, Values::Lengths)?.enumerate() {
             let (key, row) = item?;
             if counted == self.config.quota_count_keys {
                 state.uncounted = Some(Bytes::copy_from_slice(&key));
                 break;
             }
+
+            // A key that is in no top-level folder counts against no folder's quota.
             let account = if kind == AccountKind::Folder { folder_of(&key) } else { Some(&prefix[..]) };
             if let Some(account) = account.map(Bytes::copy_from_slice) {
                 let footprint = Footprint::of_change(&key, None, Some(row.value.len()));
                 self.accounts.charge(&mut self.active.system, kind, account, footprint);
             }
         }
+
         self.set_prefix(&name, Some(state));
         Ok(())
     }
@@ -138,11 +159,12 @@ impl Store {
         Ok(self.check_growth(&self.applied_view().growth(changes)?).err())
     }
 
+    /// Returns the reply that rejects a write if it exceeds a quota or creates too many top-level folders.
     pub(super) fn check_growth(&self, growth: &Growth) -> Result<(), CommandResult> {
-        self.accounts
-            .effects(growth)
-            .try_for_each(|effect| effect.check())
-            .map_err(CommandResult::QuotaExceeded)?;
+        for effect in self.accounts.effects(growth) {
+            effect.check().map_err(CommandResult::QuotaExceeded)?;
+        }
+
         let new_folders = self.accounts.new_folders(growth);
         if new_folders > 0 && self.accounts.folder_count() + new_folders > self.config.folder_limit {
             return Err(limit_reached(Limit::Folders));
@@ -152,10 +174,8 @@ impl Store {
 
     /// Returns the smallest limit on bytes among the quotas of a key, with its prefix.
     fn tightest_quota<'a>(&'a self, key: &'a [u8]) -> Option<(u64, &'a [u8])> {
-        let enforced = self
-            .prefixes
-            .accounts_of(key)
-            .filter(|(kind, prefix, _)| self.prefixes.is_enforced(*kind, prefix));
+        let accounts = self.prefixes.accounts_of(key);
+        let enforced = accounts.filter(|(kind, prefix, _)| self.prefixes.is_enforced(*kind, prefix));
         enforced.filter_map(|(_, prefix, state)| Some((state.rule.max_bytes?, prefix))).min()
     }
 
@@ -170,9 +190,11 @@ impl Store {
             && let Some((limit, prefix)) = self.tightest_quota(&request.key)
             && (self.leases.request_bytes_of(&request.owner) + request.bytes()) as u64 > limit
         {
-            let (prefix, unit) = (Bytes::copy_from_slice(prefix), QuotaUnit::Bytes as i32);
+            let prefix = Bytes::copy_from_slice(prefix);
+            let unit = QuotaUnit::Bytes as i32;
             return Ok(Some(CommandResult::QuotaExceeded(QuotaExceeded { prefix, limit, unit })));
         }
+
         self.quota_rejection([(&request.key, Some(request.value.len()))])
     }
 
@@ -184,6 +206,7 @@ impl Store {
         operation: &Operation,
         table_bytes_max: Option<u64>,
     ) -> ReplyAllowance {
+        // Only an operation whose reply has values is limited by the quotas of its keys.
         let keys = match operation {
             Operation::Put(put) if put.want_previous => vec![&put.key],
             Operation::Delete(delete) if delete.want_previous => vec![&delete.key],
@@ -199,6 +222,7 @@ impl Store {
             }
             _ => Vec::new(),
         };
+
         let row_bytes = table_bytes_max.unwrap_or(u64::MAX);
         let quotas =
             keys.into_iter().map(|key| self.tightest_quota(key).map_or(u64::MAX, |(limit, _)| limit));

@@ -35,9 +35,11 @@ impl Store {
         copy.flush()?;
         let rows = copy.row_store.snapshot().scan(Bound::Unbounded, Bound::Unbounded);
         let rows = rows.collect::<Result<Vec<_>, _>>()?;
+
         let mut replacement = self.row_store.begin_replace()?;
         replacement.add(&mut rows.into_iter())?;
         replacement.finish()?;
+
         Store::open(Arc::clone(&self.row_store), self.config.clone())
     }
 }

@@ -10,8 +10,7 @@
 //! history, even that of kept prefixes, is compacted, so that watchers of the old cluster are told to read
 //! again.
 
-use super::Store;
-use super::batch::system_tables_and_leases;
+use super::{Store, system_tables};
 use crate::error::{FailureKind, RowStoreError, StoreError};
 use crate::position::Position;
 
@@ -89,16 +88,21 @@ impl Store {
             position.applied_index < to.applied_index && position.revision < to.revision,
             "a revision jump must go forward: from {position:?} to {to:?}"
         );
+
         self.position.applied_index = to.applied_index;
         self.position.revision = to.revision;
+
+        // Discard all history, including that of the kept prefixes.
         self.position.compacted = to.revision;
-        (self.position.timeline, self.position.hold) = (None, None);
+        self.position.timeline = None;
+        self.position.hold = None;
         for (prefix, state) in self.prefixes.all().clone() {
             self.set_prefix(&prefix, Some(state.without_history(&self.position)));
         }
-        let now_ms = self.position.time_ms;
-        let (mut system, leases) = system_tables_and_leases!(self);
-        leases.renew_all(&mut system, now_ms);
+
+        let mut system = system_tables!(self);
+        self.leases.renew_all(&mut system, self.position.time_ms);
+
         self.flush()
     }
 
@@ -109,11 +113,14 @@ impl Store {
     pub fn flush(&mut self) -> Result<(), StoreError> {
         assert!(!self.is_flushing(), "a flush is under way");
         self.publish();
+
         while self.durable_index() < self.applied_index() {
             let Some(job) = self.force_rotate() else { break };
             let index = job.run()?;
             self.handle_flushed(index)?;
         }
+
+        // A damaged store starts no flush, which must not look like success.
         match self.damage() {
             Some(damage) => {
                 Err(RowStoreError { call: "flush", message: damage.to_owned(), kind: FailureKind::Damage }

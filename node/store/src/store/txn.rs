@@ -34,6 +34,7 @@ impl Store {
         let end = end.map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
         let page =
             self.applied_view().keys(Bound::Included(start), end, limit.saturating_add(1), usize::MAX)?;
+
         let mut keys: Vec<Bytes> = page.items.into_iter().map(|(key, _)| key).collect();
         let next = if keys.len() > limit { keys.pop() } else { None };
         Ok((keys, next))
@@ -55,10 +56,13 @@ impl Store {
         Ok(current.map(Resolved::into_value))
     }
 
+    /// Applies a transaction. Nothing is written until all checks have passed.
     pub(crate) fn run_txn(&mut self, txn: &Txn, caller_name: &str) -> Result<CommandResult, StoreError> {
         if let Err(rejected) = txn.check() {
             return Ok(CommandResult::TxnRejected(rejected));
         }
+
+        // Choose a branch, and run its reads on the state before the transaction.
         let mut succeeded = true;
         for condition in &txn.conditions {
             succeeded = succeeded && self.holds(condition)?;
@@ -68,6 +72,8 @@ impl Store {
             Ok(reads) => reads,
             Err(rejected) => return Ok(CommandResult::TxnRejected(rejected)),
         };
+
+        // Stage the branch's writes.
         let mut staged = Staging::new();
         let mut leased = 0;
         for (at, op) in ops.iter().enumerate() {
@@ -78,7 +84,8 @@ impl Store {
                         return Ok(CommandResult::NoLease(NoLease { lease: put.lease, path }));
                     }
                     leased += usize::from(put.lease != 0);
-                    let (value, content_type) = (put.value.clone(), put.content_type.clone());
+                    let value = put.value.clone();
+                    let content_type = put.content_type.clone();
                     staged.insert(put.key.clone(), Staged::Put { value, content_type, lease: put.lease });
                 }
                 Some(TxnOpKind::Delete(key)) => {
@@ -87,14 +94,15 @@ impl Store {
                 _ => {}
             }
         }
+
         if let Err(limit) = self.leases.check_key_limit(self.claimant(caller_name), leased) {
             return Ok(limit_reached(limit));
         }
-        if let Some(rejected) =
-            self.quota_rejection(staged.iter().map(|(key, change)| (key, change.value_len())))?
-        {
+        let lengths = staged.iter().map(|(key, change)| (key, change.value_len()));
+        if let Some(rejected) = self.quota_rejection(lengths)? {
             return Ok(rejected);
         }
+
         let deleted = self.write_staged(staged)?;
         let results = results(ops, reads, |key| deleted.contains(key));
         Ok(CommandResult::Txn(TxnDone { succeeded, revision: self.position.revision, results }))
@@ -105,6 +113,7 @@ impl Store {
         if let TxnTest::Lock(token) = test {
             return Ok(self.leases.holder(&condition.subject).is_some_and(|(holder, _)| holder == *token));
         }
+
         let values = Values::if_wanted(matches!(test, TxnTest::Value(_)));
         let value = self.value_of(&condition.subject, values)?;
         Ok(value_matches(test, value.as_ref()))
@@ -119,6 +128,7 @@ impl Store {
     ) -> Result<Result<BTreeMap<usize, TxnResultKind>, TxnRejected>, StoreError> {
         let mut bytes = 0;
         let mut reads = BTreeMap::new();
+
         for (at, op) in ops.iter().enumerate() {
             let (read, size) = match &op.kind {
                 Some(TxnOpKind::Get(key)) => {
@@ -128,6 +138,8 @@ impl Store {
                 }
                 Some(TxnOpKind::Range(TxnRange { start, end, limit })) => {
                     let limit = (*limit).clamp(1, TXN_RANGE_ITEMS_MAX) as usize;
+
+                    // Read one byte too many, so that an oversized range is rejected instead of truncated.
                     let bytes_left = TXN_RESULT_BYTES_MAX.saturating_sub(bytes).saturating_add(1);
                     let page = self.page_in(start, end.as_ref(), limit, bytes_left)?;
                     let size = page.items.iter().map(|(key, value)| key.len() + value.value.len()).sum();
@@ -135,6 +147,7 @@ impl Store {
                 }
                 _ => continue,
             };
+
             bytes += size;
             if bytes > TXN_RESULT_BYTES_MAX {
                 let path = format!("/{branch}/{at}");

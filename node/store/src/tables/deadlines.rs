@@ -32,6 +32,8 @@ impl Deadlines {
             self.queues.insert(owner, BTreeSet::from([deadline]));
             return;
         };
+
+        // An earlier deadline becomes the head of the queue.
         if let Some(head) = queue.first().filter(|head| deadline < **head)
             && let Some(owner) = self.heads.remove(head)
         {
@@ -44,9 +46,10 @@ impl Deadlines {
         let Some(queue) = self.queues.get_mut(owner) else { return };
         queue.remove(&deadline);
         if let Some(owner) = self.heads.remove(&deadline) {
-            match queue.first() {
-                Some(next) => drop(self.heads.insert(*next, owner)),
-                None => drop(self.queues.remove(&owner)),
+            if let Some(next) = queue.first() {
+                self.heads.insert(*next, owner);
+            } else {
+                self.queues.remove(&owner);
             }
         }
     }

@@ -193,6 +193,7 @@ impl LeaseTable {
         let mut leases = self.leases.write();
         leases.numbers.remove(&number);
         let lease = leases.by_number.remove(&number);
+
         let count = leases.by_number.len();
         if leases.by_number.capacity() > 8 * count {
             leases.by_number.shrink_to(2 * count);
@@ -251,6 +252,7 @@ impl LeaseTable {
         let held_since_ms = AtomicU64::new(request.held_since_ms);
         let entry = SharedLockRequest { held: AtomicBool::new(request.held), held_since_ms, request };
         self.requests.insert((name.clone(), token), entry);
+
         match self.lengths.get(&name) {
             Some(length) => drop(length.value().fetch_add(1, Ordering::Relaxed)),
             None => drop(self.lengths.insert(name, AtomicU64::new(1))),
@@ -269,6 +271,7 @@ impl LeaseTable {
     pub(crate) fn remove_request(&self, name: Bytes, token: u64) -> Option<LockRequest> {
         let removed = self.requests.remove(&(name.clone(), token))?.value().request();
         self.by_lease.remove(&(removed.lease, token));
+
         if let Some(length) = self.lengths.get(&name)
             && length.value().fetch_sub(1, Ordering::Relaxed) == 1
         {
@@ -298,7 +301,8 @@ impl LeaseTable {
 
     /// Returns the queue of a lock.
     pub(crate) fn queue<'a>(&'a self, name: &Bytes) -> impl Iterator<Item = (u64, LockRequest)> + use<'a> {
-        let (start, name) = (Bound::Included((name.clone(), 0)), name.clone());
+        let start = Bound::Included((name.clone(), 0));
+        let name = name.clone();
         let of_lock = entries_from(&self.requests, start).take_while(move |entry| entry.key().0 == name);
         of_lock.map(|entry| (entry.key().1, entry.value().request()))
     }

@@ -23,6 +23,7 @@ use super::lease_table::{Lease, LeaseKind, LeaseTable, LockRequest};
 use super::shares::{Claimant, CrowdedTable, Tally};
 use super::system_rows::SystemTables;
 use crate::command::Limit;
+use crate::config::StoreConfig;
 use crate::error::StoreError;
 use crate::format::rows::{self, TABLE_LEASE_KEYS, TABLE_LEASES, TABLE_LOCKS};
 use crate::row_store::RowSnapshot;
@@ -34,6 +35,17 @@ pub(crate) struct LeaseLimits {
     pub(crate) keys: usize,
     pub(crate) requests: usize,
     pub(crate) request_bytes: usize,
+}
+
+impl LeaseLimits {
+    pub(crate) fn new(config: &StoreConfig) -> LeaseLimits {
+        LeaseLimits {
+            leases: config.lease_limit,
+            keys: config.leased_key_limit,
+            requests: config.lock_limit,
+            request_bytes: config.lock_bytes_limit,
+        }
+    }
 }
 
 /// The writer's state for leases and locks.
@@ -51,13 +63,13 @@ pub(crate) struct Leases {
     pub(super) request_bytes: Tally,
     /// The tokens of lock requests that were queued, granted or removed since the last call of
     /// `take_changed_lock_requests`.
-    moved_places: Vec<u64>,
+    changed_requests: Vec<u64>,
 }
 
 impl Leases {
     /// Loads all leases, attachments and lock requests from the row store.
     pub(crate) fn open(row_store: &dyn RowSnapshot, limits: LeaseLimits) -> Result<Self, StoreError> {
-        let mut open = Leases {
+        let mut loaded = Leases {
             limits,
             table: Arc::default(),
             lease_of: HashMap::new(),
@@ -67,28 +79,34 @@ impl Leases {
             keys: Tally::default(),
             requests: Tally::default(),
             request_bytes: Tally::default(),
-            moved_places: Vec::new(),
+            changed_requests: Vec::new(),
         };
+
+        // Load the leases first, because a key counts against the owner of its lease.
         for row in rows_of(row_store, TABLE_LEASES) {
             let (row_key, row) = row?;
             let number = rows::read_number(&row_key[1..])?;
             let lease: Lease = rows::decode(&row_key, row)?;
-            open.order.insert(&lease.owner, (lease.deadline_ms, Due::Lease(number)));
-            open.leases.add(&lease.owner, 1);
-            open.table.set_lease(number, lease);
+            loaded.order.insert(&lease.owner, (lease.deadline_ms, Due::Lease(number)));
+            loaded.leases.add(&lease.owner, 1);
+            loaded.table.set_lease(number, lease);
         }
+
         for row in rows_of(row_store, TABLE_LEASE_KEYS) {
             let (row_key, row) = row?;
-            let (lease, key) = (rows::read_number(&row_key[1..])?, row_key.slice(9..));
-            open.table.attach(lease, key.clone(), rows::read_number(&row)?);
-            open.index_key(key, lease);
+            let lease = rows::read_number(&row_key[1..])?;
+            let key = row_key.slice(9..);
+            loaded.table.attach(lease, key.clone(), rows::read_number(&row)?);
+            loaded.index_key(key, lease);
         }
+
         for row in rows_of(row_store, TABLE_LOCKS) {
             let (row_key, row) = row?;
             let token = rows::read_number(&row_key[1..])?;
-            open.index_request(token, rows::decode(&row_key, row)?);
+            loaded.index_request(token, rows::decode(&row_key, row)?);
         }
-        Ok(open)
+
+        Ok(loaded)
     }
 
     fn index_request(&mut self, token: u64, request: LockRequest) {
@@ -161,12 +179,9 @@ impl Leases {
         claimant: Claimant<'_>,
         request: &LockRequest,
     ) -> Result<(), Limit> {
-        let fits = self.request_bytes.admits(claimant, request.bytes(), self.limits.request_bytes);
-        if fits && self.requests.admits(claimant, 1, self.limits.requests) {
-            Ok(())
-        } else {
-            Err(Limit::Locks)
-        }
+        let fits = self.request_bytes.admits(claimant, request.bytes(), self.limits.request_bytes)
+            && self.requests.admits(claimant, 1, self.limits.requests);
+        if fits { Ok(()) } else { Err(Limit::Locks) }
     }
 
     /// Returns the total size of an owner's lock requests.
@@ -184,7 +199,8 @@ impl Leases {
         kind: LeaseKind,
         caller_name: &str,
     ) {
-        let (deadline_ms, owner) = (now_ms.saturating_add(ttl_ms), caller_name.to_owned());
+        let deadline_ms = now_ms.saturating_add(ttl_ms);
+        let owner = caller_name.to_owned();
         let lease = Lease { ttl_ms, deadline_ms, kind: kind as i32, ended: false, owner, is_shared: false };
         self.put_lease(system, number, lease, true);
     }
@@ -226,6 +242,8 @@ impl Leases {
     fn put_lease(&mut self, system: &mut SystemTables<'_>, number: u64, lease: Lease, is_new: bool) {
         system.put(rows::number_key(TABLE_LEASES, number), lease.encode_to_vec(), is_new);
         self.order.insert(&lease.owner, (lease.deadline_ms, Due::Lease(number)));
+
+        // A lease that gets an owner moves to that owner's share, with all its keys.
         let owner = lease.owner.clone();
         match self.table.set_lease(number, lease) {
             None => self.leases.add(&owner, 1),
@@ -294,6 +312,7 @@ impl Leases {
         // If the key already had this lease, the frozen memtable or the row store may already contain the row
         // that attaches the key to the lease.
         system.put(row_key, revision.to_be_bytes().to_vec(), false);
+
         // Copy the key: the memtable's copy would keep its whole arena chunk in memory.
         let key = Bytes::copy_from_slice(key);
         self.table.attach(lease, key.clone(), revision);
@@ -306,24 +325,29 @@ impl Leases {
         let Some(lease) = self.lease_of.remove(key) else { return };
         system.delete(rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(lease, key)));
         let was_valid = self.table.detach(lease, key).is_some_and(|attached| attached > last_clear);
+
+        // If the lease has been removed, its keys have already left the owner's share.
         let Some(Lease { owner, kind, ended, .. }) = self.table.lease(lease) else { return };
         self.keys.remove(&owner, 1);
-        let of_key = !ended && kind == LeaseKind::OfKey as i32;
+
         // Return early unless the lease exists only for this key. Other leases may have many stale
         // attachments (of cleared keys), which checking for remaining keys would scan.
+        let of_key = !ended && kind == LeaseKind::OfKey as i32;
         if !was_valid || !of_key {
             return;
         }
-        if self.table.keys_of(lease, last_clear).next().is_none() && self.tokens_of(lease).is_empty() {
-            // Along with the lease, remove its attachments to keys that a clear (delete-all) has deleted.
-            for (stale, _) in self.attached(lease, usize::MAX) {
-                self.lease_of.remove(&stale);
-                self.keys.remove(&owner, 1);
-                self.table.detach(lease, &stale);
-                system.delete(rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(lease, &stale)));
-            }
-            self.drop_lease(system, lease);
+        if self.table.keys_of(lease, last_clear).next().is_some() || !self.tokens_of(lease).is_empty() {
+            return;
         }
+
+        // Along with the lease, remove its attachments to keys that a clear (delete-all) has deleted.
+        for (stale, _) in self.attached(lease, usize::MAX) {
+            self.lease_of.remove(&stale);
+            self.keys.remove(&owner, 1);
+            self.table.detach(lease, &stale);
+            system.delete(rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(lease, &stale)));
+        }
+        self.drop_lease(system, lease);
     }
 
     /// Returns the fencing tokens of the lock requests that are attached to a lease.
@@ -346,7 +370,7 @@ impl Leases {
     pub(crate) fn add_request(&mut self, system: &mut SystemTables<'_>, token: u64, request: LockRequest) {
         system.put(rows::number_key(TABLE_LOCKS, token), request.encode_to_vec(), true);
         self.index_request(token, request);
-        self.moved_places.push(token);
+        self.changed_requests.push(token);
     }
 
     /// Grants the lock to the request at the head of its queue.
@@ -361,7 +385,7 @@ impl Leases {
         let request = LockRequest { held: true, held_since_ms: now_ms, ..request };
         system.put(rows::number_key(TABLE_LOCKS, token), request.encode_to_vec(), false);
         self.table.hold(&request.name, token, now_ms);
-        self.moved_places.push(token);
+        self.changed_requests.push(token);
     }
 
     /// Removes a request from its lock's queue.
@@ -372,20 +396,22 @@ impl Leases {
     ) -> Option<LockRequest> {
         let name = self.lock_of.remove(&token)?;
         let request = self.table.remove_request(name, token)?;
+
         self.requests.remove(&request.owner, 1);
         self.request_bytes.remove(&request.owner, request.bytes());
         if !request.held {
             self.order.remove(&request.owner, (request.wait_until_ms, Due::Wait(token)));
         }
+
         system.delete(rows::number_key(TABLE_LOCKS, token));
-        self.moved_places.push(token);
+        self.changed_requests.push(token);
         Some(request)
     }
 
     /// Returns the tokens of the lock requests that changed since the last call
     /// ([`crate::Store::take_changed_lock_requests`]).
     pub(crate) fn take_changed_lock_requests(&mut self) -> Vec<u64> {
-        std::mem::take(&mut self.moved_places)
+        std::mem::take(&mut self.changed_requests)
     }
 
     /// Returns the token and the request at the head of a lock's queue.

@@ -113,8 +113,9 @@ impl PrefixRules {
 
     /// Sets or removes a rule.
     pub(crate) fn set(&mut self, prefix: &[u8], state: Option<PrefixState>) {
-        self.counting -=
-            usize::from(self.by_prefix.remove(prefix).is_some_and(|old| old.uncounted.is_some()));
+        let old = self.by_prefix.remove(prefix);
+        self.counting -= usize::from(old.is_some_and(|old| old.uncounted.is_some()));
+
         if let Some(state) = state {
             self.counting += usize::from(state.uncounted.is_some());
             self.longest = self.longest.max(prefix.len());

@@ -142,6 +142,8 @@ impl Growth {
             let growth = self.0.entry((kind, Bytes::copy_from_slice(prefix))).or_default();
             growth.rule = rules.is_enforced(kind, prefix).then_some(state.rule);
             growth.all.add(change);
+
+            // A key that has not been counted yet enters the account when the count reaches it.
             if state.uncounted.as_ref().is_none_or(|first| key < &first[..]) {
                 growth.counted.add(change);
             }
@@ -216,9 +218,12 @@ impl Accounts {
         if change == Footprint::default() {
             return;
         }
-        let (row_key, mut accounts) = (rows::row_key(kind.table(), &prefix), self.of(kind).write());
+
+        let row_key = rows::row_key(kind.table(), &prefix);
+        let mut accounts = self.of(kind).write();
         let used = accounts.entry(prefix).or_default();
         used.add(change);
+
         if used.keys == 0 {
             accounts.remove(&row_key[1..]);
             system.delete(row_key);

@@ -104,7 +104,8 @@ pub(crate) struct Replies {
 impl Replies {
     /// Reads the reply table's idempotency keys from the row store.
     pub(crate) fn open(row_store: &dyn RowSnapshot, ttl_ms: u64, limit: usize) -> Result<Self, StoreError> {
-        let (mut order, mut tally) = (Vec::new(), ReplyTally::default());
+        let mut order = Vec::new();
+        let mut tally = ReplyTally::default();
         let end = [TABLE_REPLIES + 1];
         for row in row_store.scan(Bound::Included(&[TABLE_REPLIES]), Bound::Excluded(&end)) {
             let (row_key, row) = row?;
@@ -112,6 +113,8 @@ impl Replies {
             tally.add(owner_of(&row_key[1..]), row.body_bytes as usize);
             order.push((row.recorded_ms, Arc::from(&row_key[1..])));
         }
+
+        // The rows are ordered by key, but expire by time.
         order.sort_by_key(|(recorded_ms, _)| *recorded_ms);
         let recorded_ms = order.iter().map(|(ms, key)| (Arc::clone(key), *ms)).collect();
         Ok(Self { ttl_ms, limit, tally, recorded_ms, order: order.into() })
@@ -180,6 +183,7 @@ impl Replies {
             if !self.is_expired(*recorded_ms, now_ms) {
                 return Ok(Admission::of(system.recorded(TABLE_REPLIES, key.as_bytes())?, fingerprint));
             }
+
             // This key's reply has expired but is still in the reply table. All older replies have expired
             // too.
             while self.recorded_ms.contains_key(key.as_bytes()) {
@@ -187,6 +191,8 @@ impl Replies {
                 assert!(dropped, "an expired reply is not in the order of expiry at {now_ms} ms");
             }
         }
+
+        // Expired replies are removed lazily, and must not cause a rejection.
         let claimant = Claimant { name: owner_of(key.as_bytes()), level: position.level() };
         while !self.tally.admits(claimant, self.limit, allowance) {
             if !self.expire_one(system, now_ms)? {
@@ -207,6 +213,7 @@ impl Replies {
     ) {
         let body_bytes = system.record(TABLE_REPLIES, key.as_bytes(), fingerprint, position, reply);
         self.tally.add(owner_of(key.as_bytes()), body_bytes);
+
         let now_ms = position.time_ms;
         let key: Arc<[u8]> = Arc::from(key.as_bytes());
         self.recorded_ms.insert(Arc::clone(&key), now_ms);

@@ -12,13 +12,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use bytes::Bytes;
 use prost::Message;
 
 use super::replies::{Admission, EXPIRED_PER_ENTRY, ReplyAllowance, ReplyTally};
 use super::shares::{Claimant, CrowdedTable, Tally};
 use super::system_rows::SystemTables;
 use crate::command::{Reply, SessionRequest};
+use crate::config::StoreConfig;
 use crate::error::StoreError;
 use crate::format::rows::{self, ReplyRow, SessionRow, TABLE_SESSION_REPLIES, TABLE_SESSIONS};
 use crate::position::Position;
@@ -30,6 +30,16 @@ pub(crate) struct SessionLimits {
     pub(crate) ttl_ms: u64,
     pub(crate) sessions: usize,
     pub(crate) replies: usize,
+}
+
+impl SessionLimits {
+    pub(crate) fn new(config: &StoreConfig) -> SessionLimits {
+        SessionLimits {
+            ttl_ms: config.session_ttl_ms,
+            sessions: config.session_limit,
+            replies: config.session_reply_limit,
+        }
+    }
 }
 
 /// The open sessions.
@@ -55,39 +65,46 @@ struct Session {
 impl Sessions {
     /// Reads the sessions from the row store.
     pub(crate) fn open(row_store: &dyn RowSnapshot, limits: SessionLimits) -> Result<Self, StoreError> {
-        let (sessions, order, replies, by_owner) = Default::default();
-        let mut open = Self { limits, sessions, order, replies, by_owner };
+        let mut loaded = Self {
+            limits,
+            sessions: BTreeMap::new(),
+            order: BTreeSet::new(),
+            replies: ReplyTally::default(),
+            by_owner: Tally::default(),
+        };
+
         let end = [TABLE_SESSIONS + 1];
         for row in row_store.scan(Bound::Included(&[TABLE_SESSIONS]), Bound::Excluded(&end)) {
             let (row_key, row) = row?;
             let number = rows::read_number(&row_key[1..])?;
             let row: SessionRow = rows::decode(&row_key, row)?;
-            open.order.insert((row.used_ms, number));
-            open.by_owner.add(&row.owner, 1);
-            open.sessions.insert(
-                number,
-                Session {
-                    owner: row.owner.into(),
-                    used_ms: row.used_ms,
-                    lowest_unfinished: row.lowest_unfinished,
-                    recorded: BTreeSet::new(),
-                },
-            );
+
+            loaded.order.insert((row.used_ms, number));
+            loaded.by_owner.add(&row.owner, 1);
+            let session = Session {
+                owner: row.owner.into(),
+                used_ms: row.used_ms,
+                lowest_unfinished: row.lowest_unfinished,
+                recorded: BTreeSet::new(),
+            };
+            loaded.sessions.insert(number, session);
         }
+
+        // Index the recorded replies. Their contents stay in the row store until a retry needs them.
         let end = [TABLE_SESSION_REPLIES + 1];
         for row in row_store.scan(Bound::Included(&[TABLE_SESSION_REPLIES]), Bound::Excluded(&end)) {
             let (row_key, row) = row?;
             let row: ReplyRow = rows::decode(&row_key, row)?;
             let number = rows::read_number(&row_key[1..])?;
             let sequence = rows::read_number(&row_key[9..])?;
-            let session = open
-                .sessions
-                .get_mut(&number)
-                .ok_or_else(|| StoreError::corrupt(format!("a reply belongs to missing session {number}")))?;
+
+            let missing = || StoreError::corrupt(format!("a reply belongs to missing session {number}"));
+            let session = loaded.sessions.get_mut(&number).ok_or_else(missing)?;
             session.recorded.insert(sequence);
-            open.replies.add(&session.owner, row.body_bytes as usize);
+            loaded.replies.add(&session.owner, row.body_bytes as usize);
         }
-        Ok(open)
+
+        Ok(loaded)
     }
 
     /// Returns the number of sessions in memory, including expired ones that were not yet removed.
@@ -109,6 +126,7 @@ impl Sessions {
 
     /// Removes some expired sessions.
     pub(crate) fn expire(&mut self, system: &mut SystemTables<'_>, now_ms: u64) -> Result<(), StoreError> {
+        // A session may have many replies, so the number of removed replies bounds the work too.
         let enough = self.replies().saturating_sub(EXPIRED_PER_ENTRY);
         for _ in 0..EXPIRED_PER_ENTRY {
             if !self.expire_one(system, now_ms)? || self.replies() <= enough {
@@ -129,12 +147,12 @@ impl Sessions {
     }
 
     fn expire_one(&mut self, system: &mut SystemTables<'_>, now_ms: u64) -> Result<bool, StoreError> {
-        match self.order.first() {
-            Some(&(used_ms, number)) if self.is_expired(used_ms, now_ms) => {
-                self.drop_session(system, number)?
-            }
-            _ => return Ok(false),
+        let Some(&(used_ms, number)) = self.order.first() else { return Ok(false) };
+        if !self.is_expired(used_ms, now_ms) {
+            return Ok(false);
         }
+
+        self.drop_session(system, number)?;
         Ok(true)
     }
 
@@ -146,6 +164,7 @@ impl Sessions {
         let Some(session) = self.sessions.remove(&number) else { return Ok(()) };
         self.order.remove(&(session.used_ms, number));
         self.by_owner.remove(&session.owner, 1);
+
         for sequence in session.recorded {
             let body_bytes = system.forget(TABLE_SESSION_REPLIES, &rows::session_key(number, sequence))?;
             self.replies.remove(&session.owner, body_bytes);
@@ -177,12 +196,15 @@ impl Sessions {
         has_quota: bool,
     ) -> Result<bool, StoreError> {
         let owner = claimant.name;
+
+        // Expired sessions are removed lazily, and must not cause a rejection.
         let needed = |this: &Self| 1 + if has_quota { this.by_owner.of(owner) } else { 0 };
         while !self.by_owner.admits(claimant, needed(self), self.limits.sessions) {
             if !self.expire_one(system, now_ms)? {
                 return Ok(false);
             }
         }
+
         let session =
             Session { owner: owner.into(), used_ms: now_ms, lowest_unfinished: 0, recorded: BTreeSet::new() };
         put_session(system, number, &session, true);
@@ -202,6 +224,8 @@ impl Sessions {
         allowance: ReplyAllowance,
     ) -> Result<Admission, StoreError> {
         let number = request.session;
+
+        // Another caller's session is reported as expired, like one that does not exist.
         let is_usable = |session: &&Session| session.owner.is_empty() || *session.owner == *claimant.name;
         let Some(used_ms) = self.sessions.get(&number).filter(is_usable).map(|session| session.used_ms)
         else {
@@ -211,15 +235,22 @@ impl Sessions {
             self.drop_session(system, number)?;
             return Ok(Admission::Expired);
         }
+
         self.touch(system, now_ms, number, request.lowest_unfinished)?;
         let session = &self.sessions[&number];
+
+        // The reply to this request has been dropped, so it is unknown whether the request was applied.
         if request.sequence < session.lowest_unfinished {
             return Ok(Admission::Expired);
         }
+
         if session.recorded.contains(&request.sequence) {
             let key = rows::session_key(number, request.sequence);
             return Ok(Admission::of(system.recorded(TABLE_SESSION_REPLIES, &key)?, &request.fingerprint));
         }
+
+        // The request is new. Its reply counts against the session's owner, which is anonymous if any caller
+        // may use the session.
         let owner = if session.owner.is_empty() { Claimant { name: "", ..claimant } } else { claimant };
         while !self.replies.admits(owner, self.limits.replies, allowance) {
             if !self.expire_one(system, now_ms)? {
@@ -241,6 +272,7 @@ impl Sessions {
         self.order.remove(&(session.used_ms, number));
         self.order.insert((now_ms, number));
         session.used_ms = now_ms;
+
         if lowest_unfinished > session.lowest_unfinished {
             session.lowest_unfinished = lowest_unfinished;
             let kept = session.recorded.split_off(&lowest_unfinished);
@@ -250,6 +282,7 @@ impl Sessions {
                 self.replies.remove(&session.owner, body_bytes);
             }
         }
+
         put_session(system, number, session, false);
         Ok(())
     }
@@ -264,10 +297,10 @@ impl Sessions {
     ) {
         let Some(session) = self.sessions.get_mut(&request.session) else { return };
         session.recorded.insert(request.sequence);
+
         let key = rows::session_key(request.session, request.sequence);
-        let fingerprint: &Bytes = &request.fingerprint;
-        self.replies
-            .add(&session.owner, system.record(TABLE_SESSION_REPLIES, &key, fingerprint, position, reply));
+        let body_bytes = system.record(TABLE_SESSION_REPLIES, &key, &request.fingerprint, position, reply);
+        self.replies.add(&session.owner, body_bytes);
     }
 }
 

@@ -88,6 +88,8 @@ impl Tally {
 
     /// Returns whether `more` fits into the claimant's share of a table with this limit.
     pub(crate) fn admits(&self, claimant: Claimant<'_>, more: usize, limit: usize) -> bool {
+        // With the reserve, the table holds twice its limit. After the addition, the claimant must hold no
+        // more than remains free.
         let is_within_share = || more == 0 || self.of(claimant.name) + self.total + 2 * more <= 2 * limit;
         self.total + more <= limit || claimant.level >= SHARES_LEVEL && is_within_share()
     }

@@ -128,14 +128,18 @@ impl SystemTables<'_> {
             reply: Some(reply.clone()),
             body_bytes: 0,
         };
+
         if reply.encoded_len() > INLINE_REPLY_BYTES_MAX {
             row.reply = None;
+
+            // Results depend on this size, which older builds do not record.
             if position.level() >= PREFIXES_LEVEL {
                 row.body_bytes = reply.encoded_len() as u32;
             }
             let body_key = rows::row_key(rows::body_table(table), key);
             self.active.put(body_key, Bytes::from(reply.encode_to_vec()), true);
         }
+
         self.active.put(row_key, Bytes::from(row.encode_to_vec()), true);
         row.body_bytes as usize
     }
@@ -145,6 +149,7 @@ impl SystemTables<'_> {
         let missing = || StoreError::corrupt(format!("the reply to {} is missing", key.escape_ascii()));
         let row_key = rows::row_key(table, key);
         let row: ReplyRow = rows::decode(&row_key, self.get(&row_key)?.ok_or_else(missing)?)?;
+
         let reply = match row.reply {
             Some(reply) => reply,
             None => {
@@ -158,13 +163,11 @@ impl SystemTables<'_> {
     /// Removes a recorded reply, which must exist, and returns its [`ReplyRow::body_bytes`].
     pub(crate) fn forget(&mut self, table: u8, key: &[u8]) -> Result<usize, StoreError> {
         let row_key = rows::row_key(table, key);
-        let row = self.get(&row_key)?;
-        let row = match row {
-            Some(row) => rows::decode::<ReplyRow>(&row_key, row)?,
-            None => {
-                return Err(StoreError::corrupt(format!("the reply to {} is missing", key.escape_ascii())));
-            }
+        let Some(row) = self.get(&row_key)? else {
+            return Err(StoreError::corrupt(format!("the reply to {} is missing", key.escape_ascii())));
         };
+        let row: ReplyRow = rows::decode(&row_key, row)?;
+
         self.active.delete(row_key);
         if row.reply.is_none() {
             self.active.delete(rows::row_key(rows::body_table(table), key));
