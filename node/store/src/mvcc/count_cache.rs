@@ -36,12 +36,15 @@ struct CachedCount {
 impl CountCache {
     /// Returns the number of keys in a range at a revision, if it can be derived from a cached count.
     pub(crate) fn get(&self, layers: &Layers, span: &Span, revision: u64) -> Result<Option<u64>, StoreError> {
+        // Start from the newest count at or below `revision`. Copy it, so that the lock is not held during
+        // lookups.
         let cached = {
             let all = self.0.lock();
             let fits = |cached: &&CachedCount| cached.revision <= revision && cached.span == *span;
             all.iter().filter(fits).max_by_key(|cached| cached.revision).cloned()
         };
         let Some(cached) = cached else { return Ok(None) };
+
         let flushed = flushed_delta(layers, span, cached.revision + 1..=layers.flushed_through(revision));
         let Some(flushed) = flushed else { return Ok(None) };
         let unflushed = unflushed_delta(layers, &cached, revision)?;
@@ -53,6 +56,8 @@ impl CountCache {
         if span.start.len() + span.end.as_ref().map_or(0, Bytes::len) > SPAN_BYTES_MAX {
             return;
         }
+
+        // The new count replaces the older ones of its range.
         let mut all = self.0.lock();
         all.retain(|cached| cached.span != span || cached.revision > revision);
         if all.len() >= RANGES_MAX {
@@ -62,6 +67,7 @@ impl CountCache {
             let oldest_rest = all.iter().take(RANGES_MAX / 2).position(is_rest);
             all.remove(oldest_rest.unwrap_or(0));
         }
+
         // Copy the range's bounds, because they may be slices that keep a larger buffer in memory.
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let span = Span { start: own(&span.start), end: span.end.as_ref().map(own) };
@@ -72,11 +78,12 @@ impl CountCache {
 /// Returns how the flushed changes at these revisions altered the number of keys in a range. Returns `None`
 /// if they include a clear (delete-all), or are not all in the history index.
 fn flushed_delta(layers: &Layers, span: &Span, revisions: RangeInclusive<u64>) -> Option<i64> {
-    let ((mut first, last), mut delta) = (revisions.into_inner(), 0);
+    let (mut first, last) = revisions.into_inner();
+    let mut delta = 0;
     while first <= last {
         let segment = layers.history.get(first)?;
-        for entry in segment.changes_in(span.keys()).filter(|entry| (first..=last).contains(&entry.revision))
-        {
+        let changes = segment.changes_in(span.keys());
+        for entry in changes.filter(|entry| (first..=last).contains(&entry.revision)) {
             delta += count_delta(entry.effect)?;
         }
         first = segment.last_revision() + 1;
@@ -89,7 +96,9 @@ fn flushed_delta(layers: &Layers, span: &Span, revisions: RangeInclusive<u64>) -
 fn unflushed_delta(layers: &Layers, cached: &CachedCount, revision: u64) -> Result<Option<i64>, StoreError> {
     let changes =
         layers.overlays().flat_map(|overlay| overlay.changes_for(cached.span.keys(), cached.revision));
-    let (mut delta, mut lookups) = (0, 0);
+    let mut delta = 0;
+    let mut lookups = 0;
+
     for change in changes.take_while(|change| change.revision() <= revision) {
         let effect = match change {
             Ordered::Clear(_) => Effect::Cleared,
@@ -101,6 +110,7 @@ fn unflushed_delta(layers: &Layers, cached: &CachedCount, revision: u64) -> Resu
                 Effect::of(row.deleted, row.version)
             }
         };
+
         let Some(step) = count_delta(effect) else { return Ok(None) };
         delta += step;
     }

@@ -78,10 +78,13 @@ pub(crate) enum Effect {
 impl Effect {
     /// Returns the effect of a key's change, given its version.
     pub(crate) fn of(deleted: bool, version: u64) -> Effect {
-        match version {
-            _ if deleted => Effect::Deleted, // A deletion is recorded only for a key that existed.
-            1 => Effect::Created,
-            _ => Effect::Updated,
+        if deleted {
+            // A deletion is recorded only for a key that existed.
+            Effect::Deleted
+        } else if version == 1 {
+            Effect::Created
+        } else {
+            Effect::Updated
         }
     }
 }
@@ -104,6 +107,8 @@ impl HistoryIndex {
         if let Some(segment) = self.get(*flushed.start()) {
             return Ok(segment);
         }
+
+        // Another reader may load the segment while this one waits for the lock.
         let _loading = self.loading.lock();
         self.get(*flushed.start()).map_or_else(|| self.load(row_store, flushed), Ok)
     }
@@ -135,10 +140,13 @@ impl HistoryIndex {
         if self.missed_bytes.fetch_add(cost, Ordering::Relaxed) + cost < LOAD_BYTES {
             return Ok(());
         }
+
         // This load is optional, and the caller may be applying a log entry, so do not wait for other
         // readers.
         let Some(_loading) = self.loading.try_lock() else { return Ok(()) };
         self.missed_bytes.store(0, Ordering::Relaxed);
+
+        // Skip the segments that are in memory.
         let (mut first, last) = flushed.into_inner();
         while let Some(segment) = self.get(first) {
             first = segment.last_revision() + 1;
@@ -154,12 +162,15 @@ impl HistoryIndex {
     pub(crate) fn insert(&self, mut segment: Segment) -> Arc<Segment> {
         segment.entries.shrink_to_fit();
         segment.keys.shrink_to_fit();
-        let (first, segment) = (*segment.revisions.start(), Arc::new(segment));
+        let first = *segment.revisions.start();
+        let segment = Arc::new(segment);
+
         let mut segments = self.segments();
         while segments.bytes + segment.bytes() > BYTES_MAX {
             let Some(oldest) = segments.added.pop_front() else { break };
             segments.remove(oldest);
         }
+
         segments.remove(first);
         segments.bytes += segment.bytes();
         segments.added.push_back(first);
@@ -175,6 +186,7 @@ impl HistoryIndex {
         {
             segments.remove(first);
         }
+
         let Segments { by_first_revision, added, .. } = &mut *segments;
         added.retain(|first| by_first_revision.contains_key(first));
     }
@@ -202,17 +214,23 @@ impl Segment {
     fn load(row_store: &dyn RowSnapshot, revisions: RangeInclusive<u64>) -> Result<Segment, StoreError> {
         let start = rows::number_key(TABLE_HISTORY, *revisions.start());
         let end = rows::number_key(TABLE_HISTORY, revisions.end() + 1);
-        let (mut segment, mut bytes) = (Segment::new(revisions), 0);
+        let mut segment = Segment::new(revisions);
+        let mut bytes = 0;
+
         for row in row_store.scan(Bound::Included(&start), Bound::Excluded(&end)) {
             let (row_key, row) = row?;
             let at = rows::parse_history_key(&row_key)?;
+
+            // A segment has all changes of its revisions, so it can end only between two revisions.
             if bytes >= LOAD_BYTES && segment.entries.last().is_some_and(|last| last.revision < at.revision) {
                 segment.revisions = *segment.revisions.start()..=at.revision - 1;
                 break;
             }
+
             bytes += row_key.len() + row.len();
             segment.push(at, &rows::decode(&row_key, row)?);
         }
+
         Ok(segment)
     }
 
@@ -220,6 +238,7 @@ impl Segment {
     pub(crate) fn push(&mut self, at: ChangeAt, row: &HistoryRow) {
         let start = offset(self.keys.len());
         self.keys.extend_from_slice(&row.key);
+
         let effect = if row.kind == ChangeKind::Clear as i32 {
             Effect::Cleared
         } else {
@@ -269,12 +288,14 @@ impl Segment {
     /// Returns the changes to the keys in a range and all clears (delete-all), ordered by key and then by
     /// revision.
     pub(crate) fn changes_in(&self, keys: KeyRange<'_>) -> impl Iterator<Item = &Entry> {
+        // A clear has an empty key, so the clears sort first.
         let clears = &self.by_key()[..self.partition_point(|entry| entry.key.is_empty())];
         clears.iter().chain(self.positions_of(keys)).map(|position| self.entry(*position))
     }
 
     /// Returns the part of `by_key` that has the keys in a range.
     fn positions_of(&self, (start, end): KeyRange<'_>) -> &[u32] {
+        // The clears, which have empty keys, are before every range.
         let from = self.partition_point(|entry| match start {
             _ if entry.key.is_empty() => true,
             Bound::Included(start) => self.key(entry) < start,

@@ -34,6 +34,9 @@ impl KeyIndex {
         if tables.base.is_none() {
             return Ok(None);
         }
+
+        // Find the nearest table. Deriving cannot cross a clear, and needs layers that have all changes in
+        // between.
         let distance = |table: &KeyTable| table.point.revision.abs_diff(point.revision);
         let usable = tables.derived.iter().chain(&tables.base).filter(|table| {
             table.point.clear == point.clear
@@ -43,11 +46,15 @@ impl KeyIndex {
             Some(table) if distance(table) == 0 => return Ok(Some(Arc::clone(table))),
             _ if waste == 0 => return Ok(None),
             Some(table) => Arc::clone(table),
+            // No key exists at the revision of a clear, so an empty table can be the starting point.
             None if point.clear > 0 => {
                 Arc::new(KeyTable::empty(ReadPoint { revision: point.clear, ..point }))
             }
             None => return Ok(None),
         };
+
+        // Derive a table only once plain scans have wasted as much work as that takes. After a failed
+        // attempt, wait until the budget has doubled.
         let budget =
             tables.waste.saturating_add(waste).saturating_sub(nearest.bytes() / SHARED_BYTES_PER_ROW);
         tables.waste = tables.waste.saturating_add(waste).min(WASTE_MAX);
@@ -55,13 +62,19 @@ impl KeyIndex {
             return Ok(None);
         }
         drop(tables);
+
+        // If another reader is deriving a table, continue with a plain scan instead of waiting.
         let Some(_deriving) = self.deriving.try_lock() else { return Ok(None) };
         let Some(table) = self.derive(layers, &nearest, point, budget)?.map(Arc::new) else {
             return Ok(None);
         };
+
+        // Keep the new table, and as many of the older ones as fit.
         let mut tables = self.tables();
-        (tables.waste, tables.insufficient) = (0, 0);
-        tables.derived.truncate((BYTES_MAX / table.bytes().max(1)).clamp(1, DERIVED_MAX) - 1);
+        tables.waste = 0;
+        tables.insufficient = 0;
+        let derived_max = (BYTES_MAX / table.bytes().max(1)).clamp(1, DERIVED_MAX);
+        tables.derived.truncate(derived_max - 1);
         tables.derived.push_front(Arc::clone(&table));
         Ok(Some(table))
     }
@@ -75,14 +88,20 @@ impl KeyIndex {
         point: ReadPoint,
         budget: usize,
     ) -> Result<Option<KeyTable>, StoreError> {
-        let (after, last) =
-            (from.point.revision.min(point.revision), from.point.revision.max(point.revision));
-        let (mut segments, mut covered) = (Vec::new(), after);
+        // `from` may be older or newer than `point`. Either way, only the keys that changed in between
+        // differ.
+        let after = from.point.revision.min(point.revision);
+        let last = from.point.revision.max(point.revision);
+
+        let mut segments = Vec::new();
+        let mut covered = after;
         while covered < last.min(layers.flushed_revision) {
             let Some(segment) = layers.history.get(covered + 1) else { return Ok(None) };
             covered = segment.last_revision();
             segments.push(segment);
         }
+
+        // List the changed keys, from the history index and the overlays (memtables).
         let unflushed = layers.overlays().flat_map(|overlay| overlay.changes_for(ALL_KEYS, after));
         let unflushed = unflushed.map_while(|change| match change {
             Ordered::Key { key, revision } if *revision <= last => Some(&key[..]),
@@ -96,6 +115,8 @@ impl KeyIndex {
         }
         keys.sort_unstable();
         keys.dedup();
+
+        // Look up each of them at `point`.
         let rows = keys.iter().map(|key| {
             let change = layers.at(key, point.revision, Values::LeftOut)?;
             Ok(change.filter(|change| change.is_live(point.clear)).map(Resolved::into_row))
@@ -108,10 +129,13 @@ impl KeyIndex {
     /// probably fit.
     pub(crate) fn needs_building(&self, layers: &Layers, live_keys: u64) -> bool {
         let tables = self.tables();
+        if let Some(base) = &tables.base {
+            return base.point.revision < layers.flushed_revision;
+        }
+
+        // After an overflow, try again only once a quarter of the keys are gone.
         let keys_max = tables.overflowed_at.map_or(BYTES_MAX / ENTRY_BYTES_MIN, |keys| keys / 4 * 3);
-        tables.base.as_ref().map_or(!tables.is_advancing && live_keys < keys_max as u64, |base| {
-            base.point.revision < layers.flushed_revision
-        })
+        !tables.is_advancing && live_keys < keys_max as u64
     }
 
     /// Builds the table at `point`, if necessary by scanning all keys.
@@ -120,6 +144,9 @@ impl KeyIndex {
             self.set_base(table);
             return Ok(());
         }
+
+        // The scan stops once the table is too large. `set_base` then records the overflow and drops the
+        // table.
         let mut builder = Builder::new(point);
         let mut scan = ForwardScan::new(layers, point, ALL_KEYS, Values::LeftOut);
         while builder.table.bytes() <= BYTES_MAX
@@ -129,6 +156,7 @@ impl KeyIndex {
                 builder.push(&key, &change.into_row());
             }
         }
+
         self.set_base(Arc::new(builder.finish()));
         Ok(())
     }

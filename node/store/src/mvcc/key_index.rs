@@ -16,6 +16,7 @@ use crate::format::rows::KeyRow;
 
 /// The size limit of the base table. A store with more keys has no index.
 pub(super) const BYTES_MAX: usize = 64 << 20;
+
 /// The index of one store. All its views share it.
 #[derive(Default)]
 pub(crate) struct KeyIndex {
@@ -59,17 +60,22 @@ impl KeyIndex {
         let mut tables = self.tables();
         let from = match tables.base.clone() {
             Some(base) if base.point.revision >= point.revision => return,
+            // No older key survives, so the flush's changes are all the keys.
             _ if before.live_keys == 0 || point.clear > before.position.revision => {
                 Arc::new(KeyTable::empty(point))
             }
             Some(base) if base.point.revision >= before.position.revision => base,
+            // The base table is missing or has missed a flush, so it has to be built again.
             _ => return,
         };
+
         // Keeping the old table for readers doubles the memory, so that is done only if there are any.
         if !tables.was_read {
-            (tables.base, tables.is_advancing) = (None, true);
+            tables.base = None;
+            tables.is_advancing = true;
         }
         drop(tables);
+
         self.set_base(Arc::new(Arc::unwrap_or_clone(from).with(point, changes)));
     }
 
@@ -79,11 +85,13 @@ impl KeyIndex {
         if tables.base.as_ref().is_some_and(|base| base.point.revision >= table.point.revision) {
             return;
         }
+
         let new = if table.bytes() > BYTES_MAX {
             Tables { overflowed_at: Some(table.len()), ..Tables::default() }
         } else {
             Tables { base: Some(table), ..Tables::default() }
         };
+
         // The old tables are freed after the lock has been released.
         let _old = std::mem::replace(&mut *tables, new);
         drop(tables);

@@ -64,6 +64,7 @@ impl KeyTable {
         let rank = |bound: &[u8], is_after: bool| {
             self.partition_point(|key| if is_after { key <= bound } else { key < bound })
         };
+
         let start = match start {
             Bound::Included(key) => rank(key, false),
             Bound::Excluded(key) => rank(key, true),
@@ -95,18 +96,23 @@ impl KeyTable {
         point: ReadPoint,
         changes: impl Iterator<Item = (&'a [u8], Option<KeyRow>)>,
     ) -> KeyTable {
-        let (mut builder, mut copied) = (Builder::new(point), 0);
+        let mut builder = Builder::new(point);
+        let mut copied = 0;
+
         for (key, row) in changes {
+            // Copy the unchanged keys before this one, and skip its old entry if it has one.
             let rank = self.partition_point(|other| other < key);
             builder.copy(&self, copied..rank);
             copied = rank + usize::from(rank < self.len && self.key(rank) == key);
             if let Some(row) = row {
                 builder.push(key, &row);
             }
+
             if self.leaves.get(DROPPED_LEAVES).is_some_and(|(first, _)| *first < copied) {
                 self.leaves.drain(..self.leaf_of(copied - 1));
             }
         }
+
         builder.copy(&self, copied..self.len);
         builder.finish()
     }
@@ -159,9 +165,11 @@ impl Builder {
         if ranks.is_empty() {
             return;
         }
+
         for nth in from.leaf_of(ranks.start)..=from.leaf_of(ranks.end - 1) {
             let (first, leaf) = &from.leaves[nth];
             let part = ranks.start.saturating_sub(*first)..leaf.keys.len().min(ranks.end - first);
+
             let next_bytes = from.leaves.get(nth + 1).map_or(LEAF_BYTES, |(_, next)| next.data.len());
             let neighbor_bytes = if self.keys.is_empty() { next_bytes } else { self.data.len() };
             if part.len() == leaf.keys.len() && neighbor_bytes + leaf.data.len() > LEAF_BYTES {
@@ -169,6 +177,7 @@ impl Builder {
                 self.add_leaf(Arc::clone(leaf));
                 continue;
             }
+
             for (key, row) in part.map(|nth| leaf.entry(nth)) {
                 self.push_key(key);
                 self.data.extend_from_slice(row);
@@ -188,7 +197,8 @@ impl Builder {
     }
 
     fn add_leaf(&mut self, leaf: Arc<Leaf>) {
-        let (table, keys) = (&mut self.table, leaf.keys.len());
+        let table = &mut self.table;
+        let keys = leaf.keys.len();
         table.bytes += size_of::<Leaf>() + leaf.data.len() + size_of_val(&*leaf.keys);
         table.leaves.push((table.len, leaf));
         table.len += keys;

@@ -180,6 +180,7 @@ impl Layers {
         if row.revision <= revision {
             return resolve_key_row(row_store, key, row, values).map(Some);
         }
+
         // Follow the key's version chain back. The index skips all of the key's changes in a segment at once.
         let mut at = row.at();
         while at.revision > revision {
@@ -194,6 +195,7 @@ impl Layers {
                 }
             };
         }
+
         change_at(row_store, key, at, values)
     }
 
@@ -211,6 +213,8 @@ impl Layers {
         mut row: KeyRow,
         values: Values,
     ) -> Result<Resolved, StoreError> {
+        // Try the cheap sources first: the overlay that has the change, or the key's row if the value is
+        // small and still current. Otherwise, the value comes from the history table.
         if values != Values::LeftOut && row.revision > self.flushed_revision {
             let change = self.overlays().filter_map(|overlay| overlay.newest(key, row.revision)).last();
             row.value = change.map(|(_, change)| change.value.clone());
@@ -221,6 +225,7 @@ impl Layers {
                 .filter(|newest| newest.revision == row.revision)
                 .and_then(|newest| newest.value);
         }
+
         resolve_key_row(&*self.row_store, key, row, values)
     }
 
@@ -301,19 +306,9 @@ pub(crate) fn resolve_key_row(
         (None, Some(bytes)) if values == Values::Lengths && bytes <= ZEROS.len() as u64 => {
             ZEROS.slice(..bytes as usize)
         }
-        (None, _) => match change_row(row_store, row.at(), key)? {
-            Some(change) => change.value,
-            // After a clear (delete-all), the row store may drop the key's history before the key's row is
-            // removed (`RowStore::abandon`).
-            None if is_being_cleared(row_store, row.revision)? => Bytes::new(),
-            None => {
-                return Err(StoreError::corrupt(format!(
-                    "the value at revision {} is missing",
-                    row.revision
-                )));
-            }
-        },
+        (None, _) => value_in_history(row_store, row.at(), key)?,
     };
+
     Ok(Resolved {
         deleted: row.deleted,
         shared: row.shared,
@@ -325,6 +320,20 @@ pub(crate) fn resolve_key_row(
         value,
         value_bytes,
     })
+}
+
+/// Reads a value that the key's row does not have from the history table.
+fn value_in_history(row_store: &dyn RowSnapshot, at: ChangeAt, key: &[u8]) -> Result<Bytes, StoreError> {
+    if let Some(change) = change_row(row_store, at, key)? {
+        return Ok(change.value);
+    }
+
+    // After a clear (delete-all), the row store may drop the key's history before the key's row is removed
+    // (`RowStore::abandon`).
+    if is_being_cleared(row_store, at.revision)? {
+        return Ok(Bytes::new());
+    }
+    Err(StoreError::corrupt(format!("the value at revision {} is missing", at.revision)))
 }
 
 /// Returns whether this revision is hidden by the clear (delete-all) whose rows are being removed.
@@ -398,6 +407,7 @@ pub(crate) fn resolve(
         Counters::Known { create_revision, version } => (create_revision, version),
         Counters::Deferred { .. } => resolve_counters(row.counters, beneath()?.as_ref()),
     };
+
     Ok(Resolved {
         deleted: row.deleted,
         shared: row.shared,

@@ -165,15 +165,24 @@ impl Overlay {
 
     /// Adds a change. Revisions must not decrease.
     pub(crate) fn insert(&self, key: Bytes, revision: u64, row: OverlayRow) {
-        let (chain, position) = (self.chain(&key), self.links.count());
-        let (depth, older, jump) = chain.map_or((0, position, position), |chain| {
-            let older = self.chains[chain.0].load(Acquire);
-            let first = &self.links[older];
-            let second = &self.links[first.jump];
-            let is_even = first.depth - second.depth == second.depth - self.links[second.jump].depth;
-            (first.depth + 1, older, if is_even { second.jump } else { older })
-        });
+        let chain = self.chain(&key);
+        let position = self.links.count();
+
+        // Link the change to the older ones of its key. `Link::jump` describes the choice of the jump.
+        let (depth, older, jump) = match chain {
+            None => (0, position, position),
+            Some(chain) => {
+                let older = self.chains[chain.0].load(Acquire);
+                let first = &self.links[older];
+                let second = &self.links[first.jump];
+                let third = &self.links[second.jump];
+                let has_equal_jumps = first.depth - second.depth == second.depth - third.depth;
+                (first.depth + 1, older, if has_equal_jumps { second.jump } else { older })
+            }
+        };
         self.links.push(Box::new(Link { revision, in_order: self.order.count(), depth, older, jump, row }));
+
+        // Readers run concurrently, so the link must exist before anything leads to it.
         let chain = chain.unwrap_or_else(|| {
             let chain = Chain(self.chains.push(AtomicUsize::new(position)));
             self.index.write().insert(key.clone(), chain);
@@ -214,10 +223,16 @@ impl Overlay {
         keys: KeyRange<'_>,
         after: u64,
     ) -> impl Iterator<Item = &Ordered> + use<'_> {
-        let (first, end) = (self.first_above(after), self.order.count());
-        let sparse = (end - first > SPARSE_CHANGES_MAX).then(|| self.sparse_positions(keys, first)).flatten();
-        let all = if sparse.is_some() { 0..0 } else { first..end };
-        sparse.into_iter().flatten().chain(all).map_while(|position| self.order.get(position))
+        let first = self.first_above(after);
+        let end = self.order.count();
+
+        // Among many changes, those of a few keys are found faster by key. Otherwise, go through all of them.
+        let sparse = if end - first > SPARSE_CHANGES_MAX { self.sparse_positions(keys, first) } else { None };
+        let (listed, contiguous) = match sparse {
+            Some(positions) => (positions, 0..0),
+            None => (Vec::new(), first..end),
+        };
+        listed.into_iter().chain(contiguous).map_while(|position| self.order.get(position))
     }
 
     /// Returns the positions in `order`, from `first` on, of the clears and the changes to a key range.
@@ -225,6 +240,7 @@ impl Overlay {
     fn sparse_positions(&self, keys: KeyRange<'_>, first: usize) -> Option<Vec<usize>> {
         let clears = (0..self.clears.count()).rev().filter_map(|clear| self.clears.get(clear).copied());
         let mut positions: Vec<usize> = clears.take_while(|position| *position >= first).collect();
+
         for (visited, entry) in self.entries_in(keys).enumerate() {
             let changes = self.links_of(*entry.value()).map(|link| link.in_order);
             positions.extend(changes.take_while(|position| *position >= first).take(SPARSE_CHANGES_MAX + 1));
@@ -232,13 +248,15 @@ impl Overlay {
                 return None;
             }
         }
+
         positions.sort_unstable();
         Some(positions)
     }
 
     /// Returns the position in `order` of the first change above `after`.
     fn first_above(&self, after: u64) -> usize {
-        let (mut low, mut high) = (0, self.order.count());
+        let mut low = 0;
+        let mut high = self.order.count();
         while low < high {
             let middle = low + (high - low) / 2;
             match self.order.get(middle) {
@@ -316,7 +334,8 @@ impl Overlay {
     fn link_at(&self, chain: Chain, revision: u64) -> Option<&Link> {
         let mut link = &*self.links[self.chains[chain.0].load(Acquire)];
         while link.revision > revision {
-            let (older, jump) = (self.older(link)?, &self.links[link.jump]);
+            let older = self.older(link)?;
+            let jump = &self.links[link.jump];
             link = if jump.revision > revision { jump } else { older };
         }
         Some(link)
@@ -349,6 +368,7 @@ impl Arena {
         if bytes.len() >= LARGE_BYTES {
             return Bytes::copy_from_slice(bytes);
         }
+
         if self.chunk.capacity() < bytes.len() {
             self.chunk = BytesMut::with_capacity(CHUNK_BYTES);
         }

@@ -61,12 +61,14 @@ impl CachedRows {
         if let Some(row) = cache.get(key) {
             return Ok(row);
         }
+
         let row_key = rows::row_key(TABLE_KEYS, key);
         let row = self.get(&row_key)?;
         // If the row is a slice of a table block, copy it. Otherwise the cache would keep the whole block in
         // memory.
         let row = row.map(|row| if row.is_unique() { row } else { Bytes::copy_from_slice(&row) });
         let row = row.map(|row| rows::decode(&row_key, row)).transpose()?;
+
         cache.insert(row_key.slice(1..), row.clone());
         Ok(row)
     }

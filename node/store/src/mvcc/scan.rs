@@ -52,8 +52,10 @@ impl<'a> ForwardScan<'a> {
         let newest = self.next_newest()?;
         self.has_searched_history =
             matches!(&newest, Some(Newest::Flushed(_, row)) if row.revision > revision);
+
         let (change, key) = match newest {
             None => return Ok(None),
+            // A key that is known not to exist needs no further lookup.
             Some(Newest::Unflushed(change)) if change.row.deleted || change.revision <= clear => {
                 (None, change.key)
             }
@@ -69,6 +71,7 @@ impl<'a> ForwardScan<'a> {
                 (self.layers.flushed_at(&row_key[1..], row, revision, self.values)?, row_key.slice(1..))
             }
         };
+
         Ok(Some((key, change.filter(|change| change.is_live(clear)))))
     }
 
@@ -80,22 +83,26 @@ impl<'a> ForwardScan<'a> {
         }
         let flushed =
             self.row_store.peek().and_then(|row| row.as_ref().ok()).map(|(row_key, _)| &row_key[1..]);
+
         // Among equal keys, `min_by_key` returns the first, which is in the newest overlay.
-        let keys = self
-            .overlays
-            .iter_mut()
-            .enumerate()
-            .rev()
-            .filter_map(|(nth, scan)| Some((nth, &scan.peek()?.key)));
-        let lowest = keys
+        let newest_first = self.overlays.iter_mut().enumerate().rev();
+        let next_keys = newest_first.filter_map(|(nth, scan)| Some((nth, &scan.peek()?.key)));
+        let lowest = next_keys
             .min_by_key(|(_, key)| *key)
-            .filter(|(_, key)| flushed.is_none_or(|flushed| key[..] <= *flushed));
-        let Some(change) = lowest.map(|(nth, _)| nth).and_then(|nth| self.overlays[nth].next()) else {
+            .filter(|(_, key)| flushed.is_none_or(|flushed| key[..] <= *flushed))
+            .map(|(nth, _)| nth);
+
+        // Unless an overlay has the lowest key, the row store has it, or the scan is complete.
+        let Some(change) = lowest.and_then(|nth| self.overlays[nth].next()) else {
             let Some((row_key, row)) = self.row_store.next().transpose()? else { return Ok(None) };
             let row = rows::decode(&row_key, row)?;
             return Ok(Some(Newest::Flushed(row_key, row)));
         };
-        self.overlays.iter_mut().for_each(|scan| drop(scan.next_if(|older| older.key == change.key)));
+
+        // Skip the key in the older layers.
+        for scan in &mut self.overlays {
+            scan.next_if(|older| older.key == change.key);
+        }
         self.row_store.next_if(|row| row.as_ref().is_ok_and(|(row_key, _)| row_key[1..] == change.key));
         Ok(Some(Newest::Unflushed(change)))
     }
@@ -130,17 +137,20 @@ impl<'a> ReverseScan<'a> {
     ) -> Result<Self, StoreError> {
         let mut row_store = flushed_rows(layers, read_point, (start, end), CachedRows::scan_back);
         let in_row_store = next_key(&mut row_store)?;
-        let (start, before) = (start.map(Bytes::copy_from_slice), end.map(Bytes::copy_from_slice));
+        let start = start.map(Bytes::copy_from_slice);
+        let before = end.map(Bytes::copy_from_slice);
         Ok(ReverseScan { layers, read_point, values, row_store, in_row_store, start, before })
     }
 
     /// Visits the next key.
     pub(crate) fn step(&mut self) -> Result<Option<Step>, StoreError> {
+        // The next key is the highest that any layer has before the previous one.
         let end = self.before.as_ref().map(|key| &key[..]);
         let in_active = self.layers.active.last_before(end);
         let in_frozen = self.layers.frozen.as_ref().and_then(|frozen| frozen.last_before(end));
         let last = [&in_active, &in_frozen, &self.in_row_store].into_iter().flatten().max();
         let Some(key) = last.cloned() else { return Ok(None) };
+
         let is_past_start = match &self.start {
             Bound::Included(start) => key < start,
             Bound::Excluded(start) => key <= start,
@@ -149,9 +159,11 @@ impl<'a> ReverseScan<'a> {
         if is_past_start {
             return Ok(None);
         }
+
         if self.in_row_store.as_ref() == Some(&key) {
             self.in_row_store = next_key(&mut self.row_store)?;
         }
+
         let found = self.layers.at(&key, self.read_point.revision, self.values)?;
         self.before = Bound::Excluded(key.clone());
         Ok(Some((key, found.filter(|row| row.is_live(self.read_point.clear)))))
@@ -166,10 +178,10 @@ fn flushed_rows(
     keys: KeyRange<'_>,
     scan: impl Fn(&CachedRows, Bound<&[u8]>, Bound<&[u8]>) -> RowIter,
 ) -> RowIter {
-    let base = layers
-        .keys
-        .base()
-        .filter(|base| (layers.flushed_revision..=read_point.revision).contains(&base.point.revision));
+    // The table must have every flushed key that the read can see, so it can be neither older than the row
+    // store nor newer than the read.
+    let usable = layers.flushed_revision..=read_point.revision;
+    let base = layers.keys.base().filter(|base| usable.contains(&base.point.revision));
     let (start, end) = match base.as_ref().map(|base| (base, base.ranks(keys))) {
         None => keys,
         Some((_, ranks)) if ranks.is_empty() => return Box::new(std::iter::empty()),
@@ -177,6 +189,7 @@ fn flushed_rows(
             (Bound::Included(base.key(ranks.start)), Bound::Included(base.key(ranks.end - 1)))
         }
     };
+
     let (start, end) = rows::range_of(TABLE_KEYS, start, end);
     scan(&layers.row_store, start.as_ref().map(|key| &key[..]), end.as_ref().map(|key| &key[..]))
 }

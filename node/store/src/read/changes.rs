@@ -129,16 +129,29 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
     }
 
     fn read(mut self, view: &View, newest: u64) -> Result<Changes, StoreError> {
-        let layers = &view.state.layers;
-        let flushed = |key: &[u8]| layers::newest_in_row_store(&*layers.row_store, key);
-        let is_complete = view
-            .state
-            .kept
-            .map_or(Ok(true), |kept| self.add_journal(layers, kept.id, newest))?
-            && self.add_flushed(layers, layers.flushed_through(newest))?
-            && layers.frozen.as_ref().map_or(Ok(true), |frozen| self.add_overlay(frozen, newest, flushed))?
-            && self.add_overlay(&layers.active, newest, |key| layers.newest_beneath(key))?;
+        let is_complete = self.fill(view, newest)?;
         Ok(Changes { items: self.items, through: if is_complete { newest } else { self.through } })
+    }
+
+    /// Adds the changes up to `newest` from each source, oldest first. Returns `false` if the page is full.
+    fn fill(&mut self, view: &View, newest: u64) -> Result<bool, StoreError> {
+        let layers = &view.state.layers;
+        if let Some(kept) = view.state.kept
+            && !self.add_journal(layers, kept.id, newest)?
+        {
+            return Ok(false);
+        }
+        if !self.add_flushed(layers, layers.flushed_through(newest))? {
+            return Ok(false);
+        }
+
+        let flushed = |key: &[u8]| layers::newest_in_row_store(&*layers.row_store, key);
+        if let Some(frozen) = &layers.frozen
+            && !self.add_overlay(frozen, newest, flushed)?
+        {
+            return Ok(false);
+        }
+        self.add_overlay(&layers.active, newest, |key| layers.newest_beneath(key))
     }
 
     /// Returns whether the page is full and must end before `revision`.
@@ -158,6 +171,7 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
     ) -> Result<(), StoreError> {
         self.rows += 1;
         self.through = revision;
+
         if key.is_empty() || (self.wanted)(key) {
             let (what, nth) = change()?;
             self.bytes += key.len();
@@ -170,18 +184,24 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
     }
 
     fn add_row(&mut self, revision: u64, row: HistoryRow) -> Result<(), StoreError> {
-        let (key, before, nth) = (row.key.clone(), Before(row.before()), row.nth);
+        let key = row.key.clone();
+        let before = Before(row.before());
+        let nth = row.nth;
         self.add(revision, &key, Some(before), || Ok((changed(revision, row)?, nth)))
     }
 
     /// Adds a kept prefix's remaining changes among the swept revisions. Returns `false` if the page is full.
     fn add_journal(&mut self, layers: &Layers, id: u64, newest: u64) -> Result<bool, StoreError> {
-        let (row_store, last) = (&*layers.row_store, layers.sweep.swept.min(newest));
+        let row_store = &*layers.row_store;
+        let last = layers.sweep.swept.min(newest);
+
         for entry in journal::entries(row_store, id, self.through + 1..=last) {
             let entry = entry?;
             if self.is_full_before(entry.revision) {
                 return Ok(false);
             }
+
+            // The clear has an entry of its own, and its effect on one key is not a separate change.
             if entry.row.kind() != EntryKind::ClearedKey {
                 self.add(entry.revision, &entry.key, Some(Before(entry.replaced())), || {
                     let row = layers::retained_row(row_store, entry.at(), &entry.key)?;
@@ -190,6 +210,7 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
                 })?;
             }
         }
+
         self.through = self.through.max(last);
         Ok(true)
     }
@@ -198,13 +219,17 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
     /// full.
     fn add_flushed(&mut self, layers: &Layers, flushed: u64) -> Result<bool, StoreError> {
         let row_store = &*layers.row_store;
+
+        // A reader of all keys needs every row, so the index cannot help.
         if self.keys == ALL_KEYS && self.through < flushed {
             return self.add_scanned(row_store, flushed);
         }
+
         while self.through < flushed {
             if self.is_full_before(self.through + 1) {
                 return Ok(false);
             }
+
             let segment = layers.history.get_or_load(row_store, self.through + 1..=flushed)?;
             let last = segment.last_revision().min(flushed);
             // A scan is faster than a lookup for each row.
@@ -216,6 +241,7 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
             if !is_complete {
                 return Ok(false);
             }
+
             self.through = last;
             self.rows += SEGMENT_ROWS;
         }
@@ -251,6 +277,7 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
             segment.changes_in(self.keys).filter(|entry| remaining.contains(&entry.revision)).collect();
         // The sort is stable, so the changes of each revision stay in key order.
         entries.sort_by_key(|entry| entry.revision);
+
         for entry in entries {
             if self.is_full_before(entry.revision) {
                 return Ok(false);
@@ -275,27 +302,41 @@ impl<'a, W: Fn(&[u8]) -> bool> ChangePage<'a, W> {
             if self.is_full_before(revision) {
                 return Ok(false);
             }
+
             match ordered {
                 Ordered::Clear(_) => self.add(revision, &[], None, || Ok((Changed::Clear, 0)))?,
-                Ordered::Key { key, .. } => self.add(revision, key, None, || {
-                    let (_, row) = overlay
-                        .newest(key, revision)
-                        .ok_or_else(|| StoreError::corrupt(format!("revision {revision} has no row")))?;
-                    let nth = row.nth;
-                    let row = layers::resolve(revision, row, Values::Wanted, || beneath(key))?;
-                    let changed = if row.deleted {
-                        Changed::Delete { key: key.clone() }
-                    } else {
-                        Changed::Put { key: key.clone(), value: row.into_value() }
-                    };
-                    Ok((changed, nth))
-                })?,
+                Ordered::Key { key, .. } => {
+                    self.add(revision, key, None, || {
+                        unflushed_change(overlay, key, revision, || beneath(key))
+                    })?;
+                }
             }
         }
         Ok(true)
     }
 }
 
+/// Returns a key's change in an overlay (memtable), and the number of the operation that made it. `beneath`
+/// reads the key's row in the older layers.
+fn unflushed_change(
+    overlay: &Overlay,
+    key: &Bytes,
+    revision: u64,
+    beneath: impl FnOnce() -> Result<Option<KeyRow>, StoreError>,
+) -> Result<(Changed, u32), StoreError> {
+    let missing = || StoreError::corrupt(format!("revision {revision} has no row"));
+    let (_, row) = overlay.newest(key, revision).ok_or_else(missing)?;
+    let resolved = layers::resolve(revision, row, Values::Wanted, beneath)?;
+
+    let changed = if resolved.deleted {
+        Changed::Delete { key: key.clone() }
+    } else {
+        Changed::Put { key: key.clone(), value: resolved.into_value() }
+    };
+    Ok((changed, row.nth))
+}
+
+/// Returns the change that a history row records.
 fn changed(revision: u64, row: HistoryRow) -> Result<Changed, StoreError> {
     let HistoryRow { key, content_type, value, create_revision, version, lease, .. } = row;
     match ChangeKind::try_from(row.kind) {

@@ -23,12 +23,16 @@ impl View {
     /// [`EFFECTS_LEVEL`], because only then does the store correctly authorize its indirect effects through
     /// leases, locks and sessions.
     pub fn needs_effects_level(&self, caller: Option<&Caller>, operation: &Operation) -> bool {
-        let (table, access, position) = (&self.state.table, self.access(), &self.state.position);
+        let position = &self.state.position;
         if position.level() >= EFFECTS_LEVEL {
             return false;
         }
+
+        let table = &self.state.table;
+        let access = self.access();
         let effects = Effects::new(table, access, position, caller);
         let may_write = |over| effects.rights.check(Permission::Write, over).is_ok();
+
         match operation {
             // Below `EFFECTS_LEVEL`, a lock request records only the caller's name, which identifies the
             // access token only while the caller has just one.
@@ -38,6 +42,7 @@ impl View {
                     access.valid_tokens(&caller.name, position.time_ms).any(|(id, _)| is_other(id))
                 })
             }
+            // A second token would make it ambiguous which one a waiting request has presented.
             Operation::AddToken(add) if !access.anonymous().is_admin() => table.is_waiting(&add.name),
             // Until the lock's release is applied, the holder can attach keys to its lease, and a lock waiter
             // can become the holder.
@@ -54,6 +59,8 @@ impl View {
             }
             // A log entry that names no caller is always authorized again when it is applied.
             Operation::GrantLease(_) => caller.is_none() && !may_write(Scope::Any),
+            // A caller's sessions are limited only from `EFFECTS_LEVEL`, which matters once half of all
+            // sessions are in use.
             Operation::OpenSession(_) => {
                 !effects.rights.is_admin() && 2 * self.stats().sessions >= self.stats().session_limit
             }

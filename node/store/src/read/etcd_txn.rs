@@ -160,9 +160,9 @@ impl<'a> Pages<'a> {
         let Some((start, end)) = &self.left else { return Ok(Vec::new()) };
         let scan = Scan { values, ..Scan::new(start.as_ref().map(|key| &key[..]), *end) };
         let page = self.view.page_at(self.revision, scan, keys_max.min(page_size(PAGE_KEYS)), PAGE_BYTES)?;
-        let last =
-            page.items.last().filter(|_| page.more).map(|(key, _)| (Bound::Excluded(key.clone()), *end));
-        self.left = last;
+
+        let last = page.items.last().filter(|_| page.more);
+        self.left = last.map(|(key, _)| (Bound::Excluded(key.clone()), *end));
         Ok(page.items)
     }
 
@@ -229,31 +229,37 @@ impl<'a> Executor<'a> {
         kind: &'s EtcdOpKind,
         has_lease: &dyn Fn(u64) -> bool,
     ) -> Result<PlannedStep<'s>, EtcdTxnError> {
-        Ok(match kind {
+        match kind {
             EtcdOpKind::Read(select) => {
                 self.before.check_revision(select.revision).map_err(EtcdTxnError::RejectReason)?;
-                PlannedStep::Read(select)
+                Ok(PlannedStep::Read(select))
             }
             EtcdOpKind::Put(put) => {
-                if (put.keep_value || put.keep_lease)
-                    && self.before.find(&put.key, Values::LeftOut)?.is_none()
-                {
-                    return Err(EtcdTxnError::RejectReason(RejectReason::NoKey));
-                }
-                if put.lease != 0 && !put.keep_lease && !has_lease(put.lease) {
-                    return Err(EtcdTxnError::NoLease(put.lease));
-                }
-                PlannedStep::Put(put)
+                self.check_put(put, has_lease)?;
+                Ok(PlannedStep::Put(put))
             }
-            EtcdOpKind::Delete(delete) => PlannedStep::Delete(delete),
+            EtcdOpKind::Delete(delete) => Ok(PlannedStep::Delete(delete)),
             EtcdOpKind::Choose(Conditional { comparisons, then, otherwise }) => {
                 let mut held = true;
                 for comparison in comparisons {
                     held = held && self.holds(comparison)?;
                 }
-                PlannedStep::Choose(held, self.plan(if held { then } else { otherwise }, has_lease)?)
+                let branch = if held { then } else { otherwise };
+                Ok(PlannedStep::Choose(held, self.plan(branch, has_lease)?))
             }
-        })
+        }
+    }
+
+    /// Checks that a put's key exists if the put keeps a part of it, and that its lease can be used.
+    fn check_put(&self, put: &EtcdPut, has_lease: &dyn Fn(u64) -> bool) -> Result<(), EtcdTxnError> {
+        let needs_key = put.keep_value || put.keep_lease;
+        if needs_key && self.before.find(&put.key, Values::LeftOut)?.is_none() {
+            return Err(EtcdTxnError::RejectReason(RejectReason::NoKey));
+        }
+        if put.lease != 0 && !put.keep_lease && !has_lease(put.lease) {
+            return Err(EtcdTxnError::NoLease(put.lease));
+        }
+        Ok(())
     }
 
     /// Returns whether a comparison holds for every key in its range. An empty range is compared as one
@@ -263,14 +269,17 @@ impl<'a> Executor<'a> {
         let Some(given) = given else { return Ok(false) };
         let compare = |value: Option<&Value>| compare_key(comparison.relation(), given, value);
         let values = Values::if_wanted(matches!(given, CompareTarget::Value(_)));
+
         if span.end.is_none() {
             return Ok(compare(self.before.find(&span.start, values)?.as_ref()));
         }
+
         let mut pages = self.pages(self.before.revision(), span)?;
         let mut page = pages.next(values, PAGE_KEYS)?;
         if page.is_empty() {
             return Ok(compare(None));
         }
+
         while !page.is_empty() {
             self.charge_keys(page.len() as u64);
             if !page.iter().all(|(_, value)| compare(Some(value))) {
@@ -316,6 +325,7 @@ impl<'a> Executor<'a> {
         from.take_while(|(key, _)| span.contains(key)).map(|(key, write)| (key, &write.value))
     }
 
+    /// Runs planned operations in order, and returns their results.
     fn steps(&mut self, planned: &[PlannedStep<'_>]) -> Result<Vec<EtcdOpResult>, EtcdTxnError> {
         let mut results = Vec::with_capacity(planned.len());
         for step in planned {
@@ -328,6 +338,7 @@ impl<'a> Executor<'a> {
                     EtcdOpResultKind::Choose(ConditionalDone { held: *held, results: self.steps(steps)? })
                 }
             };
+
             let revision = if matches!(step, PlannedStep::Choose(..)) { 0 } else { self.revision() };
             results.push(EtcdOpResult { revision, kind: Some(kind) });
         }
@@ -361,6 +372,8 @@ impl<'a> Executor<'a> {
         let before = self.before.find(&put.key, Values::if_wanted(put.keep_value || put.want_previous))?;
         self.has_changed = true;
         let revision = self.revision();
+
+        // etcd's values are raw bytes. They get an empty content type, because `None` would stand for JSON.
         let (value, content_type) = match &before {
             Some(before) if put.keep_value => (before.value.clone(), before.content_type.clone()),
             _ => (put.value.clone(), Some(String::new())),
@@ -370,6 +383,7 @@ impl<'a> Executor<'a> {
             before.as_ref().map_or((revision, 1), |before| (before.create_revision, before.version + 1));
         let new = Value { value, content_type, revision, create_revision, version, lease };
         self.write(put.key.clone(), Some(new))?;
+
         let previous = before.filter(|_| put.want_previous).map(|previous| self.item(&put.key, previous));
         Ok(EtcdPutDone { previous: previous.transpose()? })
     }
@@ -383,8 +397,10 @@ impl<'a> Executor<'a> {
             }
             Some(_) => self.keys_in(&delete.span, values)?,
         };
+
         let deleted = existing.len() as u64;
         self.has_changed |= deleted > 0;
+
         let mut previous = Vec::new();
         for (key, value) in existing {
             self.write(key.clone(), None)?;
@@ -400,11 +416,13 @@ impl<'a> Executor<'a> {
         let mut found = BTreeMap::new();
         let mut bytes = self.buffered_bytes;
         let mut pages = self.pages(self.before.revision(), span)?;
+
         loop {
             let page = pages.next(values, PAGE_KEYS)?;
             if page.is_empty() {
                 break;
             }
+
             self.charge_keys(page.len() as u64);
             bytes += page.iter().map(|(key, value)| buffered_bytes(key, Some(value))).sum::<usize>();
             if bytes > BUFFERED_BYTES_MAX {
@@ -412,11 +430,13 @@ impl<'a> Executor<'a> {
             }
             found.extend(page);
         }
+
+        // Apply the transaction's own writes on top.
         for (key, value) in self.written_in(span) {
             match value {
-                Some(value) => drop(found.insert(key.clone(), value.clone())),
-                None => drop(found.remove(key)),
-            }
+                Some(value) => found.insert(key.clone(), value.clone()),
+                None => found.remove(key),
+            };
         }
         Ok(found)
     }
@@ -426,6 +446,7 @@ impl<'a> Executor<'a> {
         if rest.left.is_none() {
             return Ok(seen);
         }
+
         let count = match self.before.state.counts.get(&self.before.state.layers, span, revision)? {
             Some(known) => known,
             None => seen + rest.count()?,
@@ -439,22 +460,28 @@ impl<'a> Executor<'a> {
         let revision = if select.revision == 0 { self.before.revision() } else { select.revision };
         let mut selector = Selector::new(select);
         let mut pages = self.pages(revision, &select.span)?;
+
         while selector.items_needed() > 0 {
-            let page = pages.next(
-                selector.values(),
-                if has_filter(select) { PAGE_KEYS } else { selector.items_needed() },
-            )?;
+            // With a filter, it is unknown how many keys must be scanned to find the items.
+            let keys_max = if has_filter(select) { PAGE_KEYS } else { selector.items_needed() };
+            let page = pages.next(selector.values(), keys_max)?;
             if page.is_empty() {
                 break;
             }
-            page.into_iter().for_each(|(key, value)| selector.push(key, value));
+
+            for (key, value) in page {
+                selector.push(key, value);
+            }
             selector.prune();
             if selector.bytes > self.collected_bytes_max {
                 return Err(EtcdTxnError::RejectReason(RejectReason::TooLarge));
             }
         }
+
+        // Charge the whole range, even if its count was cached, because every node must reach the same total.
         selector.count = self.count(&select.span, revision, selector.count, pages)?;
         self.charge_keys(selector.count);
+
         if let Some((last, _)) = selector.last_of_page() {
             // Cache the key count of the rest of the range, because the client will probably request the next
             // page of results.
@@ -465,7 +492,10 @@ impl<'a> Executor<'a> {
     }
 
     fn read(&mut self, select: &Select) -> Result<Selected, EtcdTxnError> {
-        let (span, selector) = (&select.span, Selector::new(select));
+        let span = &select.span;
+        let selector = Selector::new(select);
+
+        // A read of the current state sees the buffered writes, but a read at an explicit revision does not.
         let Selection { items, count, more } = match (select.revision, &span.end) {
             (0, None) => {
                 let found = self.value_of(&span.start, selector.values())?;
@@ -477,6 +507,7 @@ impl<'a> Executor<'a> {
             }
             _ => self.read_unchanged(select)?,
         };
+
         let items = items.into_iter().map(|(key, value)| {
             let value = if select.keys_only { Value { value: Bytes::new(), ..value } } else { value };
             self.item(&key, value)
@@ -511,8 +542,10 @@ impl<'a> Selector<'a> {
         let limit = usize::try_from(select.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let is_sorted_later =
             !is_by_key(select) && (select.order() != SortOrder::Unsaid || has_filter(select));
+
         // Collecting one item beyond the read's limit shows whether the key range has more items.
         let first = if is_sorted_later { usize::MAX } else { limit.saturating_add(1) };
+
         Selector {
             select,
             first: if select.count_only { 0 } else { first },
@@ -575,6 +608,7 @@ impl<'a> Selector<'a> {
             SortBy::Revision => items.sort_by_key(|(_, value)| value.revision),
             SortBy::Value => items.sort_by(|(_, one), (_, other)| one.value.cmp(&other.value)),
         }
+
         if select.order() == SortOrder::Descending {
             reverse(items, select.sort_by());
         }
@@ -614,7 +648,8 @@ pub(super) fn has_filter(select: &Select) -> bool {
 }
 
 pub(super) fn passes_filter(select: &Select, value: &Value) -> bool {
-    let (revision, created) = (value.revision.cast_signed(), value.create_revision.cast_signed());
+    let revision = value.revision.cast_signed();
+    let created = value.create_revision.cast_signed();
     (select.revision_from == 0 || revision >= select.revision_from)
         && (select.revision_to == 0 || revision <= select.revision_to)
         && (select.created_from == 0 || created >= select.created_from)

@@ -126,7 +126,8 @@ impl View {
 
     /// Checks that the state at a revision, and the changes after it, can be read.
     pub(super) fn check_readable(&self, revision: u64) -> Result<(), HistoryError> {
-        let (oldest, newest) = (self.compacted_revision(), self.revision());
+        let oldest = self.compacted_revision();
+        let newest = self.revision();
         if revision < oldest {
             return Err(HistoryError::Compacted { oldest });
         }

@@ -114,6 +114,7 @@ impl View {
         let mut locks: Vec<(Bytes, u64)> = Vec::new();
         let mut above = Bytes::copy_from_slice(name);
         while locks.len() < at_most {
+            // Skip the rest of the previous lock's queue. The first request of the next lock is its holder.
             let next = self.state.table.requests.lower_bound(Bound::Excluded(&(above, u64::MAX)));
             let Some((name, token)) = next.map(|entry| entry.key().clone()) else { break };
             above = name.clone();

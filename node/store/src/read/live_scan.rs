@@ -28,7 +28,7 @@ pub(crate) struct LiveScan<'a> {
     /// The rows that the index would have saved since it was last tried.
     waste: usize,
     /// The waste at which the index is tried next.
-    patience: usize,
+    waste_threshold: usize,
 }
 
 enum Source<'a> {
@@ -45,6 +45,7 @@ impl<'a> LiveScan<'a> {
         scan: Scan<'a>,
     ) -> Result<LiveScan<'a>, StoreError> {
         let keys = (scan.start, scan.end);
+
         // A plain scan reads small values along with their keys, but a large value needs a lookup either way.
         let is_large = |(_, row): (Bytes, KeyRow)| {
             row.value_bytes.is_none_or(|bytes| bytes > INLINE_VALUE_BYTES_MAX as u64)
@@ -55,25 +56,32 @@ impl<'a> LiveScan<'a> {
                 || ranks.len() <= LOOKUP_ROWS
                 || table.entry(ranks.start).is_ok_and(is_large)
         });
+
         let source = match (indexed, scan.order) {
             (Some((ranks, table)), _) => Source::Index(table, ranks),
             (None, Order::Ascending) => Source::Forward(ForwardScan::new(layers, point, keys, scan.values)),
             (None, Order::Descending) => Source::Reverse(ReverseScan::new(layers, point, keys, scan.values)?),
         };
-        Ok(LiveScan { layers, point, scan, source, waste: 0, patience: WASTE_MIN })
+        Ok(LiveScan { layers, point, scan, source, waste: 0, waste_threshold: WASTE_MIN })
     }
 
     /// Counts up to `limit` keys. The scan must not have started.
     pub(super) fn count_up_to(mut self, limit: usize) -> Result<Count, StoreError> {
+        // A plain count visits every key, so charge that waste up front. The scan may then start in the
+        // index.
         let expected =
             self.layers.keys.base().map_or(0, |base| base.ranks((self.scan.start, self.scan.end)).len());
         self.add_waste(expected.min(limit), None)?;
+
         let mut count = Count { keys: 0, last: None, more: false };
         while let Some((key, _)) = self.next_item()? {
             if count.keys == limit {
                 return Ok(Count { more: true, ..count });
             }
-            (count.keys, count.last) = (count.keys + 1, Some(key));
+            count.keys += 1;
+            count.last = Some(key);
+
+            // The index counts by rank, so skip to the last key that will be counted.
             if let Source::Index(_, ranks) = &mut self.source {
                 let skipped = ranks.len().min(limit - count.keys).saturating_sub(1);
                 count.keys += skipped;
@@ -83,6 +91,7 @@ impl<'a> LiveScan<'a> {
                 }
             }
         }
+
         Ok(count)
     }
 
@@ -102,6 +111,9 @@ impl<'a> LiveScan<'a> {
                 }
             };
             let Some((key, change)) = step else { return Ok(None) };
+
+            // The index would have saved a search of the history, or a row that has no wanted value. But it
+            // needs a lookup for each wanted value, which reduces the waste.
             if matches!(&self.source, Source::Forward(scan) if scan.has_searched_history) {
                 self.add_waste(LOOKUP_ROWS, Some(&key))?;
             } else if change.is_some() && self.scan.values == Values::Wanted {
@@ -109,6 +121,7 @@ impl<'a> LiveScan<'a> {
             } else {
                 self.add_waste(1, Some(&key))?;
             }
+
             if let Some(change) = change {
                 return Ok(Some((key, change)));
             }
@@ -118,13 +131,13 @@ impl<'a> LiveScan<'a> {
     /// Records wasted rows, and switches to the index for the keys beyond `scanned` if it is available.
     fn add_waste(&mut self, rows: usize, scanned: Option<&[u8]>) -> Result<(), StoreError> {
         self.waste += rows;
-        if self.waste < self.patience {
+        if self.waste < self.waste_threshold {
             return Ok(());
         }
-        self.patience = 2 * self.waste;
-        if let Some(table) =
-            self.layers.keys.table_at(self.layers, self.point, std::mem::take(&mut self.waste))?
-        {
+
+        self.waste_threshold = 2 * self.waste;
+        let waste = std::mem::take(&mut self.waste);
+        if let Some(table) = self.layers.keys.table_at(self.layers, self.point, waste)? {
             let Scan { start, end, order, .. } = self.scan;
             let ranks = table.ranks(match order {
                 Order::Ascending => (scanned.map_or(start, Bound::Excluded), end),

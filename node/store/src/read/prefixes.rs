@@ -25,17 +25,23 @@ impl View {
 
     /// Returns the use of every quota, including that of each top-level folder under [`EACH_FOLDER`].
     pub fn quotas(&self) -> Vec<QuotaUse> {
-        let (rules, accounts, mut all) = (self.prefix_rules(), &self.state.accounts, Vec::new());
+        let rules = self.prefix_rules();
+        let accounts = &self.state.accounts;
+
+        let mut all = Vec::new();
         for (prefix, state) in rules.all().iter().filter(|(_, state)| state.rule.has_quota()) {
             let quota =
-                |(prefix, used)| QuotaUse { prefix, rule: state.rule, used, added: Footprint::default() };
-            if prefix == EACH_FOLDER {
-                let folders = accounts.folders().into_iter();
-                all.extend(
-                    folders.filter(|(folder, _)| rules.is_enforced(AccountKind::Folder, folder)).map(quota),
-                );
-            } else {
-                all.push(quota((prefix.clone(), accounts.used(AccountKind::Prefix, prefix))));
+                |prefix, used| QuotaUse { prefix, rule: state.rule, used, added: Footprint::default() };
+            if prefix != EACH_FOLDER {
+                all.push(quota(prefix.clone(), accounts.used(AccountKind::Prefix, prefix)));
+                continue;
+            }
+
+            // A folder with a quota of its own is listed under that rule.
+            for (folder, used) in accounts.folders() {
+                if rules.is_enforced(AccountKind::Folder, &folder) {
+                    all.push(quota(folder, used));
+                }
             }
         }
         all
@@ -52,7 +58,8 @@ impl View {
         &self,
         changes: impl IntoIterator<Item = (&'a Bytes, Option<usize>)>,
     ) -> Result<Growth, StoreError> {
-        let (rules, mut growth) = (self.prefix_rules(), Growth::default());
+        let rules = self.prefix_rules();
+        let mut growth = Growth::default();
         for (key, after) in changes.into_iter().filter(|(key, _)| rules.is_counted(key)) {
             let before = self.find(key, Values::Lengths)?.map(|old| old.value.len());
             growth.add(rules, key, Footprint::of_change(key, before, after));
@@ -78,6 +85,7 @@ impl View {
         if !is_within || kept.floor == self.compacted_revision() {
             return self;
         }
+
         // The key index and the counts cover all keys, so they cannot go below the compacted revision.
         let layers = Layers { keys: Arc::default(), ..self.state.layers.clone() };
         let position = Position { compacted: kept.floor, ..self.position() };
@@ -109,6 +117,8 @@ impl View {
     ) -> Result<Option<Stamp>, StoreError> {
         let floor_ms = kept.floor_ms.filter(|floor_ms| *floor_ms <= unix_ms);
         let mut found = floor_ms.map(|unix_ms| Stamp { revision: kept.floor, unix_ms, author: "".into() });
+
+        // The result is the last stamp up to the time. An earlier time after a later one makes it ambiguous.
         let mut has_passed = false;
         for stamp in self.kept_stamps(kept) {
             match stamp? {
@@ -124,12 +134,16 @@ impl View {
     /// Returns the stamps of the revisions between the floor and the timeline that may have changed the
     /// prefix.
     fn kept_stamps(&self, kept: KeptHistory) -> impl Iterator<Item = Result<Option<Stamp>, StoreError>> {
+        let layers = &self.state.layers;
         let last = self.position().timeline.map_or(self.revision(), |times| times.first_revision - 1);
-        let (layers, mut block) = (&self.state.layers, Vec::new());
+
+        // The sweep has removed the stamp blocks of the swept revisions, but the journal has copies.
         let swept = journal::entries(&*layers.row_store, kept.id, kept.floor + 1..=layers.sweep.swept)
             .filter(|entry| entry.as_ref().map_or(true, |entry| entry.row.kind() != EntryKind::ClearedKey))
             .map(|entry| Ok(entry?.stamp()));
+
         let unswept = layers.sweep.swept.max(kept.floor) + 1..=last;
+        let mut block = Vec::new();
         swept.chain(unswept.map(move |revision| self.stamp_via(revision, &mut block)))
     }
 }

@@ -46,6 +46,7 @@ impl RangeCursor {
             end if *end > select.span.start => Bound::Excluded(end.clone()),
             _ => return None,
         };
+
         Some(RangeCursor {
             view: view.clone(),
             start: Bound::Included(select.span.start.clone()),
@@ -70,10 +71,12 @@ impl RangeCursor {
     pub fn estimated_bytes(&self) -> u64 {
         let is_plain = is_by_key(&self.select) && !has_filter(&self.select) && !self.select.keys_only;
         let Some(base) = self.view.state.layers.keys.base().filter(|_| is_plain) else { return 0 };
+
         let ranks = base.ranks(self.select.span.keys()).take(self.items_left);
         let keys = ranks.len();
         let samples = ranks.step_by(keys.div_ceil(SAMPLES).max(1));
         let mut lengths: Vec<u64> = samples.filter_map(|rank| base.entry(rank).ok()?.1.value_bytes).collect();
+
         lengths.sort_unstable();
         lengths.get(lengths.len() / 2).map_or(0, |median| median * keys as u64)
     }
@@ -90,9 +93,11 @@ impl RangeCursor {
         if self.is_finished {
             return Ok(None);
         }
+
         let select = &self.select;
         self.view.check_revision(select.revision).map_err(EtcdTxnError::RejectReason)?;
         let revision = if select.revision == 0 { self.view.revision() } else { select.revision };
+
         let order =
             if select.order() == SortOrder::Descending { Order::Descending } else { Order::Ascending };
         let scan = Scan {
@@ -101,14 +106,15 @@ impl RangeCursor {
             order,
             values: self.values,
         };
-        let keys_max = page_size(if has_filter(select) {
-            PAGE_KEYS
-        } else {
-            PAGE_KEYS.min(self.items_left.saturating_add(1))
-        });
+
+        // Without a filter, one key beyond the limit shows whether there are more.
+        let keys_max =
+            if has_filter(select) { PAGE_KEYS } else { PAGE_KEYS.min(self.items_left.saturating_add(1)) };
         // Placeholders take no memory, but rows of older releases have no length and are read whole.
         let bytes_max = if self.values == Values::Lengths { 4 * PAGE_BYTES } else { STREAMED_PAGE_BYTES };
-        let page = self.view.page_at(revision, scan, keys_max, bytes_max)?;
+        let page = self.view.page_at(revision, scan, page_size(keys_max), bytes_max)?;
+
+        // Advance past all scanned keys, including those that the filter will drop.
         if let Some((last, _)) = page.items.last() {
             let scanned = if order == Order::Descending { &mut self.end } else { &mut self.start };
             *scanned = Bound::Excluded(last.clone());

@@ -49,10 +49,12 @@ impl Batch {
 
     fn continues(&self, previous: &Batch) -> bool {
         let follows = |earlier: &[Bytes], later: &[Bytes]| later.is_empty() || earlier.last() < later.first();
+
         // Single writes are frequent, so one must also follow directly, in the same top-level folder.
         let folder =
             |key: &Bytes| key.iter().skip(1).position(|byte| *byte == b'/').map(|end| key.slice(..=end));
         let last_folder = |batch: &Batch| batch.deleted.last().or(batch.put.last()).map(folder);
+
         previous.is_full()
             && self.changes() <= previous.changes().max(TXN_OPS_MAX)
             && (self.changes() > 1
@@ -74,8 +76,11 @@ impl View {
         keys: KeyRange<'_>,
     ) -> Result<Vec<u64>, HistoryError> {
         let mut related = Vec::new();
+
+        // Search around the first few ranges and the last one.
         for range in set.iter().take(RANGES_MAX - 1).chain(set.iter().skip(RANGES_MAX - 1).last()) {
-            let (first, last) = (*range.start(), *range.end());
+            let first = *range.start();
+            let last = *range.end();
             let earlier = (self.compacted_revision() + 1..first).rev();
             self.follow(first, earlier, keys, &mut related, |known, other| known.continues(other))?;
             self.follow(last, last + 1..=self.revision(), keys, &mut related, |known, other| {
@@ -94,32 +99,38 @@ impl View {
         related: &mut Vec<u64>,
         is_linked: impl Fn(&Batch, &Batch) -> bool,
     ) -> Result<(), HistoryError> {
-        let (mut block, mut skipped) = (Vec::new(), Vec::new());
+        let mut block = Vec::new();
         let Some(mut known) = self.batch(start, self.stamp_via(start, &mut block)?, keys)? else {
             return Ok(());
         };
+
+        let mut skipped: Vec<Batch> = Vec::new();
         for revision in candidates.take(SEARCHED_MAX) {
             let stamp = self.stamp_via(revision, &mut block)?;
             let stamps = known.stamp.as_ref().zip(stamp.as_ref());
-            if revision.abs_diff(known.revision) > GAP_MAX
-                || related.contains(&revision)
-                || revision > known.revision && !known.is_full()
-                || stamps.is_some_and(|(one, other)| one.unix_ms.abs_diff(other.unix_ms) > PAUSE_MS_MAX)
-            {
+
+            let is_too_far = revision.abs_diff(known.revision) > GAP_MAX
+                || stamps.is_some_and(|(one, other)| one.unix_ms.abs_diff(other.unix_ms) > PAUSE_MS_MAX);
+            let is_after_last_batch = revision > known.revision && !known.is_full();
+            if is_too_far || is_after_last_batch || related.contains(&revision) {
                 break;
             }
+
+            // Other writes may lie between two batches.
             if stamps.is_some_and(|(one, other)| one.author != other.author) {
                 continue;
             }
             let Some(other) = self.batch(revision, stamp, keys)? else { continue };
+
             // A batch that a nearer one continues belongs to another operation.
-            if is_linked(&known, &other) && !skipped.iter().any(|nearer: &Batch| nearer.continues(&other)) {
+            if is_linked(&known, &other) && !skipped.iter().any(|nearer| nearer.continues(&other)) {
                 related.push(revision);
                 known = other;
             } else if other.changes() > 1 && revision < start {
                 skipped.push(other);
             }
         }
+
         Ok(())
     }
 
@@ -130,18 +141,26 @@ impl View {
         stamp: Option<Stamp>,
         keys: KeyRange<'_>,
     ) -> Result<Option<Batch>, HistoryError> {
-        let (mut put, mut deleted, mut bytes, mut largest) = (Vec::new(), Vec::new(), 0, 0);
+        let mut put = Vec::new();
+        let mut deleted = Vec::new();
+        let mut bytes = 0;
+        let mut largest = 0;
+
+        // A page always completes its last revision, so the smallest limits still return all changes.
         for change in self.changes_until(revision - 1, revision, keys, 1, 1)?.items {
             match change.what {
                 Changed::Put { key, value } => {
                     let size = 2 * key.len() + value.value.len();
-                    (bytes, largest) = (bytes + size, largest.max(size));
+                    bytes += size;
+                    largest = largest.max(size);
                     put.push(Bytes::copy_from_slice(&key));
                 }
                 Changed::Delete { key } => deleted.push(key),
                 Changed::Clear => {}
             }
         }
+
+        // The batch is near the size limit of a bulk write, or near that of a revert's transaction.
         let is_large = put.len() > 1
             && (bytes + largest > BULK_BYTES
                 || put.len() <= TXN_OPS_MAX && (bytes..bytes + largest).contains(&BATCH_BYTES));

@@ -117,6 +117,7 @@ impl View {
         if from.oldest > 0 {
             self.check_readable(from.oldest - 1)?;
         }
+
         let mut planner = Planner {
             view: self,
             revert,
@@ -152,14 +153,19 @@ struct Planner<'a> {
 impl Planner<'_> {
     /// Fills the batch, and returns the revision and the key that no longer fit.
     fn fill(&mut self, from: &RevertPosition) -> Result<Option<(u64, Bytes)>, HistoryError> {
-        let (view, Revert { revisions, only, keys, .. }) = (self.view, self.revert);
+        let view = self.view;
+        let Revert { revisions, only, keys, .. } = self.revert;
         let only = only.map(|revision| [revision..=revision]);
+
         for range in only.as_ref().map_or(revisions, |only| only) {
             let mut next = from.revision.max(*range.start());
             while next <= *range.end() {
                 if self.steps >= page_size(BATCH_STEPS) {
                     return Ok(Some((next, Bytes::new())));
                 }
+
+                // Find the next revisions that concern the keys. The previous batch may have ended within a
+                // revision, which then continues at its next key.
                 let is_begun = next == from.revision && !from.key.is_empty();
                 let (found, through) = if is_begun || next == *range.end() {
                     (vec![next], next)
@@ -167,6 +173,7 @@ impl Planner<'_> {
                     self.search(next..=*range.end())?
                 };
                 let start = if is_begun { Bound::Included(&from.key[..]) } else { keys.0 };
+
                 for revision in found {
                     for change in view.replaced_by(revision, (start, keys.1))? {
                         let (key, before) = change?;
@@ -175,10 +182,13 @@ impl Planner<'_> {
                         if self.steps >= page_size(BATCH_STEPS) || !self.add(revision, &key, before)? {
                             return Ok(Some((revision, key)));
                         }
-                        (self.batch.changes, self.steps) = (self.batch.changes + 1, self.steps + 1);
+                        self.batch.changes += 1;
+                        self.steps += 1;
                     }
                 }
-                (next, self.steps) = (through + 1, self.steps + 1);
+
+                next = through + 1;
+                self.steps += 1;
             }
         }
         Ok(None)
@@ -187,9 +197,11 @@ impl Planner<'_> {
     /// Returns the first of `revisions` that may have changed the keys, and the last revision that was
     /// searched.
     fn search(&mut self, revisions: RangeInclusive<u64>) -> Result<(Vec<u64>, u64), HistoryError> {
-        let (after, last) = (revisions.start() - 1, *revisions.end());
+        let after = revisions.start() - 1;
+        let last = *revisions.end();
         let size = page_size(SEARCH_CHANGES);
         let page = self.view.changes_until(after, last, self.revert.keys, size, BATCH_BYTES)?;
+
         let mut found: Vec<u64> = page.items.iter().map(|change| change.revision).collect();
         found.dedup();
         self.steps += size.saturating_sub(found.len());
@@ -197,12 +209,16 @@ impl Planner<'_> {
     }
 
     /// Handles the change of `key` at `revision`, which replaced `before`. Returns `false` if the batch has
-    /// no room for it.
+    /// no capacity for it.
     fn add(&mut self, revision: u64, key: &Bytes, mut before: Version) -> Result<bool, HistoryError> {
-        let (view, revert) = (self.view, self.revert);
+        let view = self.view;
+        let revert = self.revert;
         if self.oldest == 0 {
             self.oldest = revision;
         }
+
+        // A key is handled at the first change of a run, so skip a change that continues one. With `only`,
+        // the run's other changes are not visited, so go back to its start instead.
         while revert.has(before.revision) {
             if revert.only.is_none() {
                 return Ok(true);
@@ -210,12 +226,17 @@ impl Planner<'_> {
             self.steps += 1;
             before = view.previous_version(key, before)?;
         }
+
+        // Only the key's last run is reverted.
         let newest = view.version_at(key, view.revision())?;
         let last = self.last_in_set(key, newest.clone())?;
         if revert.only.is_none() && !self.is_run(key, revision, &last)? {
             return Ok(true);
         }
-        let (written_at, before, now) = (newest.revision, before.into_value(), newest.into_value());
+
+        let written_at = newest.revision;
+        let before = before.into_value();
+        let now = newest.into_value();
         let last = last.into_value();
         let is_unchanged = last.as_ref().map(content) == now.as_ref().map(content);
         let action = match self.choose(before.as_ref(), now.as_ref()) {
@@ -223,24 +244,37 @@ impl Planner<'_> {
             Some(_) if !is_unchanged => RevertAction::ChangedSince,
             Some(action) => action,
         };
-        let value_bytes = before.as_ref().map_or(0, |before| {
-            before.value.len() + before.content_type.as_ref().filter(|_| self.has_bulk).map_or(0, String::len)
-        });
-        // A transaction names each key twice.
-        let (bytes, keys_max, bytes_max) = if self.has_bulk {
-            (key.len() + value_bytes, BULK_CHANGES_MAX, BULK_BYTES)
-        } else {
-            (2 * key.len() + value_bytes, TXN_OPS_MAX, BATCH_BYTES)
-        };
-        if self.batch.keys.len() == page_size(keys_max) || self.bytes > 0 && self.bytes + bytes > bytes_max {
+
+        let bytes = self.bytes_of(key, before.as_ref());
+        if !self.has_capacity_for(bytes) {
             return Ok(false);
         }
         if matches!(action, RevertAction::Put | RevertAction::Delete) && !self.add_write(key, before, now) {
             return Ok(false);
         }
+
         self.bytes += bytes;
         self.batch.keys.push((key.clone(), action));
         Ok(true)
+    }
+
+    /// Returns the size with which a key and its previous value count against the batch's limit.
+    fn bytes_of(&self, key: &[u8], before: Option<&Value>) -> usize {
+        let value_bytes = before.map_or(0, |before| before.value.len());
+        if self.has_bulk {
+            let content_type = before.and_then(|before| before.content_type.as_ref());
+            key.len() + value_bytes + content_type.map_or(0, String::len)
+        } else {
+            // A transaction names each key twice.
+            2 * key.len() + value_bytes
+        }
+    }
+
+    /// Returns whether another key of this size fits into the batch. The first key fits at any size.
+    fn has_capacity_for(&self, bytes: usize) -> bool {
+        let (keys_max, bytes_max) =
+            if self.has_bulk { (BULK_CHANGES_MAX, BULK_BYTES) } else { (TXN_OPS_MAX, BATCH_BYTES) };
+        self.batch.keys.len() != page_size(keys_max) && (self.bytes == 0 || self.bytes + bytes <= bytes_max)
     }
 
     /// Returns the action that takes a key from `now` back to `before`, or `None` if there is nothing to
@@ -255,6 +289,7 @@ impl Planner<'_> {
                 if is_equal && (before.lease != 0 || now.lease == 0) {
                     return None;
                 }
+
                 // Each put with a TTL gives the key a new lease, but not a new owner.
                 let has_own_ttl =
                     self.view.lease(now.lease).is_some_and(|lease| lease.kind == LeaseKind::OfKey);
@@ -263,6 +298,7 @@ impl Planner<'_> {
                 (RevertAction::Put, before.lease != 0 && !has_same_owner)
             }
         };
+
         Some(if involves_lease && !self.revert.include_leased { RevertAction::Leased } else { action })
     }
 
@@ -271,6 +307,8 @@ impl Planner<'_> {
     fn last_in_set(&mut self, key: &[u8], mut version: Version) -> Result<Version, HistoryError> {
         let ranges = self.revert.revisions;
         loop {
+            // A version that lies after the end of the nearest range is not in the set, so go back to that
+            // end.
             let below = ranges[..ranges.partition_point(|range| *range.start() <= version.revision)].last();
             match below.map(|range| *range.end()).filter(|end| *end < version.revision) {
                 Some(end) => version = self.view.version_at(key, end)?,
@@ -296,15 +334,17 @@ impl Planner<'_> {
     /// Adds the write that turns `now` into `before`. Returns `false` if it needs another batch, because a
     /// transaction cannot keep a key's lease.
     fn add_write(&mut self, key: &Bytes, before: Option<Value>, now: Option<Value>) -> bool {
-        let (key, revision) = (key.clone(), now.as_ref().map_or(0, |now| now.revision));
+        let key = key.clone();
+        let revision = now.as_ref().map_or(0, |now| now.revision);
+        let is_leased = |value: Option<&Value>| value.is_some_and(|value| value.lease != 0);
+        let keeps_lease = is_leased(now.as_ref()) && is_leased(before.as_ref());
+
+        // A small value is stored twice: with its key, and in the history.
         let stored_bytes = before.as_ref().map_or(0, |before| {
             let copies = if before.value.len() <= INLINE_VALUE_BYTES_MAX { 2 } else { 1 };
             3 * key.len() + copies * before.value.len() + ROW_BYTES
         });
-        let keeps_lease = now
-            .as_ref()
-            .zip(before.as_ref())
-            .is_some_and(|(now, before)| now.lease != 0 && before.lease != 0);
+
         if self.has_bulk {
             self.batch.write.get_or_insert_with(|| Operation::Bulk(Bulk::default()));
         }
@@ -314,6 +354,7 @@ impl Planner<'_> {
                 let content_type = content_type.flatten();
                 bulk.changes.push(BulkChange { key, revision, value, content_type, keep_lease: keeps_lease });
             }
+            // Without bulk writes, only a single put can keep a lease, so it must be the batch's only write.
             (write @ None, Some(Value { value, content_type, .. })) if keeps_lease => {
                 let condition = Some(Condition { kind: Some(ConditionKind::Revision(revision)) });
                 let put = Put { key, value, content_type, condition, keep_lease: true, ..Put::default() };
@@ -324,18 +365,19 @@ impl Planner<'_> {
                 let Operation::Txn(txn) = write.get_or_insert_with(|| Operation::Txn(Txn::default())) else {
                     return false;
                 };
-                txn.conditions
-                    .push(TxnCondition { subject: key.clone(), test: Some(TxnTest::Revision(revision)) });
-                txn.then.push(TxnOp {
-                    kind: Some(match before {
-                        Some(Value { value, content_type, .. }) => {
-                            TxnOpKind::Put(TxnPut { key, value, content_type, lease: 0 })
-                        }
-                        None => TxnOpKind::Delete(key),
-                    }),
-                });
+
+                let test = Some(TxnTest::Revision(revision));
+                txn.conditions.push(TxnCondition { subject: key.clone(), test });
+                let kind = match before {
+                    Some(Value { value, content_type, .. }) => {
+                        TxnOpKind::Put(TxnPut { key, value, content_type, lease: 0 })
+                    }
+                    None => TxnOpKind::Delete(key),
+                };
+                txn.then.push(TxnOp { kind: Some(kind) });
             }
         }
+
         self.batch.stored_bytes += stored_bytes as u64;
         true
     }

@@ -56,7 +56,9 @@ struct CopiedKeys {
 impl CopiedKeys {
     fn omit(&mut self, key: Bytes) {
         self.report.omitted += 1;
-        self.report.first_omitted.extend((self.report.first_omitted.len() < NAMED_KEYS).then_some(key));
+        if self.report.first_omitted.len() < NAMED_KEYS {
+            self.report.first_omitted.push(key);
+        }
     }
 }
 
@@ -78,46 +80,28 @@ impl View {
         mut sink: SnapshotSink,
     ) -> Result<(StagedSnapshot, Rewound), HistoryError> {
         assert_eq!(self.stats().durable_index, self.applied_index(), "the state is not flushed");
-        let all = Scan::new(Bound::Unbounded, Bound::Unbounded);
-        let leased = self
-            .scan_at(self.revision(), all)?
-            .filter(|item| item.as_ref().map_or(true, |(_, now)| now.lease != 0));
-        let (mut leased, mut keys) = (leased.peekable(), CopiedKeys::default());
-        for item in self.scan_at(revision, all)? {
-            let ((key, then), mut now) = (item?, None);
-            while let Some(item) = leased.next_if(|item| item.as_ref().map_or(true, |(next, _)| *next <= key))
-            {
-                match item? {
-                    (same, change) if same == key => now = Some(change),
-                    (earlier, change) => self.copy_key(earlier, change, &mut keys, &mut sink)?,
-                }
-            }
-            match now {
-                _ if then.lease == 0 => self.copy_key(key, then, &mut keys, &mut sink)?,
-                Some(now) if (now.create_revision, now.lease) != (then.create_revision, then.lease) => {
-                    self.copy_key(key, now, &mut keys, &mut sink)?;
-                }
-                None if is_etcd_lock(&key, then.lease) || self.was_released(&key, &then)? => keys.omit(key),
-                _ => self.copy_key(key, then, &mut keys, &mut sink)?,
-            }
-        }
-        for item in leased {
-            let (key, change) = item?;
-            self.copy_key(key, change, &mut keys, &mut sink)?;
-        }
-        let CopiedKeys { report, attachments, versions } = keys;
+
+        // The sink needs its rows in ascending order, so the tables are written in the order of their
+        // letters.
+        let CopiedKeys { report, attachments, versions } = self.copy_keys(revision, &mut sink)?;
         self.copy_versions(&versions, self.read_point(revision)?.clear, &mut sink)?;
         self.copy_tables(TABLE_HISTORY + 1, TABLE_LEASE_KEYS, &mut sink)?;
+
+        // Attach only the copied keys to their leases.
         for (key, revision) in attachments {
             sink.add_row(key, Bytes::copy_from_slice(&revision.to_be_bytes()))?;
         }
         self.copy_tables(TABLE_LEASE_KEYS + 1, META_KEY[0], &mut sink)?;
+
+        // The copy has no history, so all of its revisions count as compacted and swept.
         let position =
             Position { compacted: self.revision(), last_clear: 0, timeline: None, ..self.position() };
         let sweep = Sweep { swept: self.revision(), ..Sweep::default() };
         let meta = Durable { position, live_keys: report.keys, sweep, periods: Default::default() }.to_row();
         sink.add_row(Bytes::from_static(META_KEY), meta.encode_to_vec().into())?;
         self.copy_tables(META_KEY[0] + 1, TABLE_JOURNALS, &mut sink)?;
+
+        // The prefix rules lose their journals, and count the keys of their quotas again.
         for (prefix, state) in self.prefix_rules().all() {
             let state = PrefixState {
                 uncounted: state.rule.has_quota().then(Bytes::new),
@@ -125,10 +109,54 @@ impl View {
             };
             sink.add_row(rows::row_key(TABLE_PREFIXES, prefix), state.encode_to_vec().into())?;
         }
+
+        // Copy the remaining tables, except for the stamps and the use of the quotas.
         self.copy_tables(TABLE_PREFIXES + 1, TABLE_STAMPS, &mut sink)?;
         self.copy_tables(TABLE_STAMPS + 1, TABLE_PREFIX_USAGE, &mut sink)?;
         self.copy_tables(TABLE_FOLDER_USAGE + 1, u8::MAX, &mut sink)?;
+
         Ok((sink.stage_at(position.applied_index)?, report))
+    }
+
+    /// Writes the table of keys, by merging the keys at `revision` with the current keys that have a lease.
+    fn copy_keys(&self, revision: u64, sink: &mut SnapshotSink) -> Result<CopiedKeys, HistoryError> {
+        let all = Scan::new(Bound::Unbounded, Bound::Unbounded);
+        let mut leased = self
+            .scan_at(self.revision(), all)?
+            .filter(|item| item.as_ref().map_or(true, |(_, now)| now.lease != 0))
+            .peekable();
+        let mut keys = CopiedKeys::default();
+
+        for item in self.scan_at(revision, all)? {
+            let (key, then) = item?;
+
+            // Copy the leased keys before this one, which did not exist at `revision`. `now` is this key's
+            // current version, if it has a lease.
+            let mut now = None;
+            while let Some(item) = leased.next_if(|item| item.as_ref().map_or(true, |(next, _)| *next <= key))
+            {
+                match item? {
+                    (same, change) if same == key => now = Some(change),
+                    (earlier, change) => self.copy_key(earlier, change, &mut keys, sink)?,
+                }
+            }
+
+            match now {
+                _ if then.lease == 0 => self.copy_key(key, then, &mut keys, sink)?,
+                // The key may stand for a lock that has a new holder, or that has been released.
+                Some(now) if (now.create_revision, now.lease) != (then.create_revision, then.lease) => {
+                    self.copy_key(key, now, &mut keys, sink)?;
+                }
+                None if is_etcd_lock(&key, then.lease) || self.was_released(&key, &then)? => keys.omit(key),
+                _ => self.copy_key(key, then, &mut keys, sink)?,
+            }
+        }
+
+        for item in leased {
+            let (key, change) = item?;
+            self.copy_key(key, change, &mut keys, sink)?;
+        }
+        Ok(keys)
     }
 
     /// Returns whether a key was deleted on its own after the version `then`, or was created again.
@@ -155,8 +183,10 @@ impl View {
             }
             keys.attachments.insert(rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(lease, &key)), revision);
         }
+
         keys.report.keys += 1;
         keys.versions.insert((revision, xxh3_64(&key)));
+
         let row = if change.value.len() <= INLINE_VALUE_BYTES_MAX {
             KeyRow { value: Some(change.value.clone()), value_bytes: None, ..change.into_row() }
         } else {
@@ -177,8 +207,8 @@ impl View {
             self.state.layers.row_store.scan(Bound::Excluded(&start), Bound::Excluded(&[TABLE_HISTORY + 1]))
         {
             let (row_key, row) = row?;
-            let (at, change) =
-                (rows::parse_history_key(&row_key)?, rows::decode::<HistoryRow>(&row_key, row.clone())?);
+            let at = rows::parse_history_key(&row_key)?;
+            let change: HistoryRow = rows::decode(&row_key, row.clone())?;
             if versions.contains(&(at.revision, xxh3_64(&change.key))) {
                 sink.add_row(row_key, row)?;
             }

@@ -19,14 +19,19 @@ impl View {
         if let Some(kept) = self.state.kept.filter(|_| unix_ms < timeline.first_ms) {
             return self.kept_revision_at(kept, unix_ms);
         }
-        let (mut low, mut high) = (timeline.first_revision, self.revision());
-        let (mut found, mut block) = (None, Vec::new());
+
+        // Times never decrease within the timeline, so a binary search finds the revision.
+        let mut low = timeline.first_revision;
+        let mut high = self.revision();
+        let mut found = None;
+        let mut block = Vec::new();
         while low <= high {
             let middle = low.midpoint(high);
             let missing = || StoreError::corrupt(format!("revision {middle} has no stamp"));
             let stamp = self.stamp_via(middle, &mut block)?.ok_or_else(missing)?;
             if stamp.unix_ms <= unix_ms {
-                (low, found) = (middle + 1, Some(stamp));
+                low = middle + 1;
+                found = Some(stamp);
             } else {
                 high = middle - 1;
             }
@@ -39,12 +44,15 @@ impl View {
     pub fn is_in_doubt(&self, found: &Stamp, now_ms: u64) -> Result<bool, StoreError> {
         let Some(timeline) = self.position().timeline else { return Ok(false) };
         let next_ms = self.stamp(found.revision + 1)?.map(|next| next.unix_ms);
+
         // If no clock has come back to the time before a large step, that time was the wrong one. It is not
         // in the timeline.
         let doubt = timeline.doubt.filter(|doubt| doubt.until_ms <= timeline.last_ms.max(now_ms));
         let overlaps = doubt.is_some_and(|doubt| {
             found.unix_ms <= doubt.until_ms && next_ms.is_none_or(|next_ms| next_ms > doubt.from_ms)
         });
+
+        // A next revision with a time in the reader's future is another sign of a wrong clock.
         Ok(overlaps || next_ms.is_some_and(|next_ms| next_ms > now_ms + SKEW_MS))
     }
 
@@ -57,15 +65,19 @@ impl View {
         if self.check_readable(revision).is_err() {
             return Ok(None);
         }
+
         let layers = &self.state.layers;
         if let Some(stamp) = layers.overlays().find_map(|overlay| overlay.stamp(revision)) {
             return Ok(Some(stamp.clone()));
         }
+
+        // The sweep removes the stamps of swept revisions, but a kept prefix's journal has copies.
         if let Some(kept) = self.state.kept.filter(|_| revision < layers.sweep.swept) {
             let first =
                 journal::entries(&*layers.row_store, kept.id, revision..=revision).next().transpose()?;
             return Ok(first.and_then(|entry| entry.stamp()));
         }
+
         stamps::read(&*layers.row_store, revision, block)
     }
 }

@@ -15,6 +15,8 @@ use crate::mvcc::layers::Values;
 /// History can only be read forwards, so it is read in windows of up to this many changes and bytes.
 const WINDOW_CHANGES: usize = 8192;
 const WINDOW_BYTES: usize = 4 << 20;
+/// The number of revisions in a page's first window.
+const FIRST_WINDOW_REVISIONS: u64 = 128;
 /// The number of windows after which a page ends, even if it is empty.
 const PAGE_WINDOWS: usize = 32;
 /// The number of clears (delete-all) after which a page ends, because each may scan the whole range.
@@ -58,21 +60,30 @@ impl View {
         wanted: impl Fn(&Summary) -> bool,
     ) -> Result<Summaries, HistoryError> {
         self.check_readable(last)?;
-        let (mut items, mut block, mut width, mut clears) = (Vec::new(), Vec::new(), 128, 0);
+        let mut items = Vec::new();
+        let mut block = Vec::new();
+        let mut width = FIRST_WINDOW_REVISIONS;
+        let mut clears = 0;
+
         'page: for _ in 0..PAGE_WINDOWS {
             let from = last.saturating_sub(width).max(after);
             if from >= last {
                 break;
             }
+
+            // A page starts with the newest revision, so a window that does not reach `last` must be
+            // narrowed.
             let window = self.changes_until(from, last, keys, page_size(WINDOW_CHANGES), WINDOW_BYTES)?;
             if window.through < last {
                 width = (last - from).div_ceil(4);
                 continue;
             }
+
             for changes in window.items.chunk_by(|one, other| one.revision == other.revision).rev() {
                 let summary = self.summarize(changes, keys)?;
                 clears += usize::from(matches!(changes[0].what, Changed::Clear));
                 let was_costly = clears == page_size(PAGE_CLEARS) || summary.deleted > WINDOW_CHANGES as u64;
+
                 last = summary.revision - 1;
                 if !summary.keys.is_empty() && wanted(&summary) {
                     items.push(Summary { stamp: self.stamp_via(summary.revision, &mut block)?, ..summary });
@@ -81,12 +92,15 @@ impl View {
                     break 'page;
                 }
             }
+
             // Millions of revisions may lie between two changes of a kept prefix, and skipping them costs
             // nothing.
             let width_max =
                 if from < self.state.layers.sweep.swept { u64::MAX } else { WINDOW_CHANGES as u64 };
-            (last, width) = (from, (2 * width).min(width_max));
+            last = from;
+            width = (2 * width).min(width_max);
         }
+
         Ok(Summaries { items, next: (last > after).then_some(last) })
     }
 
@@ -100,6 +114,7 @@ impl View {
                 summary.keys.push(Bytes::copy_from_slice(key));
             }
         };
+
         for change in changes {
             match &change.what {
                 Changed::Put { key, .. } => count(&mut summary.put, key),
@@ -109,6 +124,9 @@ impl View {
                     for item in self.scan_at(change.revision - 1, scan)?.take(NAMED_KEYS) {
                         count(&mut summary.deleted, &item?.0);
                     }
+
+                    // A clear records how many keys it deleted in total. Those of a smaller range must be
+                    // counted.
                     summary.deleted = match (start, end) {
                         (Bound::Unbounded | Bound::Included([]), Bound::Unbounded) => {
                             self.state.layers.clear(change.revision)?.deleted

@@ -21,13 +21,16 @@ impl View {
     }
 
     fn last_unchanged_revision(&self, condition: &Unchanged) -> Result<u64, HistoryError> {
-        let (keys, mut checked) = (condition.keys(), condition.since);
+        let keys = condition.keys();
+        let mut checked = condition.since;
         let is_unleased_put =
             |change: &Change| matches!(&change.what, Changed::Put { value, .. } if value.lease == 0);
         self.check_readable(checked)?;
+
         while checked < self.revision() {
             let page = self.changes(checked, keys, page_size(PAGE_CHANGES), PAGE_BYTES)?;
             for changes in page.items.chunk_by(|one, next| one.revision == next.revision) {
+                // A change counts if its key exists without a lease, either after it or before it.
                 let revision = changes[0].revision;
                 if changes.iter().any(is_unleased_put) {
                     return Ok(revision - 1);

@@ -43,8 +43,10 @@ impl View {
     pub(super) fn previous_version(&self, key: &[u8], version: Version) -> Result<Version, HistoryError> {
         let layers = &self.state.layers;
         self.check_readable(version.revision.saturating_sub(1))?;
+
         match version.row {
             None => Ok(version),
+            // A clear created this version, so the previous one is that of the row itself.
             Some(row) if row.revision < version.revision => {
                 Ok(Version { revision: row.revision, row: Some(row) })
             }
@@ -64,14 +66,19 @@ impl View {
         keys: KeyRange<'a>,
     ) -> Result<Replaced<'a>, HistoryError> {
         self.check_readable(revision - 1)?;
+
+        // A clear has replaced every key that existed before it.
         if self.read_point(revision)?.clear == revision {
             return Ok(Box::new(self.scan_at(revision - 1, Scan::new(keys.0, keys.1))?.map(|item| {
                 let (key, row) = item?;
                 Ok((key, Version { revision: row.revision, row: Some(row) }))
             })));
         }
-        let (layers, is_in_range) =
-            (&self.state.layers, move |key: &Bytes| RangeBounds::<[u8]>::contains(&keys, key));
+
+        let layers = &self.state.layers;
+        let is_in_range = move |key: &Bytes| RangeBounds::<[u8]>::contains(&keys, key);
+
+        // An unflushed revision is in the overlays (memtables), which list its changes in key order.
         if revision > layers.flushed_through(self.revision()) {
             let later = layers.overlays().flat_map(move |overlay| overlay.changes_for(keys, revision - 1));
             let changed = later.map_while(move |change| match change {
@@ -83,16 +90,21 @@ impl View {
                 wanted.map(move |key| Ok((key.clone(), self.version_at(key, revision - 1)?))),
             ));
         }
+
+        // A flushed revision with one change has a single history row, whose row key is only the revision.
         let replaced = move |row: HistoryRow| Ok((row.key.clone(), self.version_before(&row, revision)?));
         if let Some(only) = layers::history_row(&*layers.row_store, revision)? {
             return Ok(Box::new([only].into_iter().filter(move |row| is_in_range(&row.key)).map(replaced)));
         }
+
+        // Otherwise, the row keys end with the changed keys, so the scan can begin at the start of the range.
         let start = match keys.0 {
             Bound::Unbounded => Bound::Included(rows::number_key(TABLE_HISTORY, revision)),
             start => start.map(|key| rows::history_key(ChangeAt { revision, shared: true }, key)),
         };
         let end = rows::number_key(TABLE_HISTORY, revision + 1);
         let found = layers.row_store.scan(start.as_ref().map(|key| &key[..]), Bound::Excluded(&end));
+
         let decoded = found.map(|row| -> Result<HistoryRow, HistoryError> {
             let (row_key, row) = row.map_err(crate::StoreError::from)?;
             Ok(rows::decode(&row_key, row)?)
