@@ -117,8 +117,10 @@ impl Sorter {
     /// Sets a key. [`Import::stage`] passes `location` back to the caller to read the key and value again.
     pub fn put(&mut self, key: &[u8], value: Value, location: Range<u64>) -> Result<(), StoreError> {
         let Value { value, content_type, revision, create_revision, version, lease } = value;
-        let (key_bytes, value_bytes) = (key.len() as u64, value.len() as u64);
+        let key_bytes = key.len() as u64;
+        let value_bytes = value.len() as u64;
         let value = Some(value).filter(|value| value.len() <= INLINE_VALUE_BYTES_MAX);
+
         // Every revision counts as shared between several keys. That only adds the key to the row key of its
         // history row.
         let row = KeyRow {
@@ -132,6 +134,7 @@ impl Sorter {
             lease,
             shared: true,
         };
+
         let location = Location { start: location.start, end: location.end };
         self.write(scratch_key(key), Some(encode(&SortedKey { row, location, key_bytes, value_bytes })))
     }
@@ -144,11 +147,13 @@ impl Sorter {
     /// Counts and indexes the keys that exist after all changes.
     pub fn finish(mut self) -> Result<Import, StoreError> {
         self.flush()?;
+
         let mut totals = ImportTotals::default();
         for scanned in scan(&*self.scratch.snapshot(), TABLE_KEYS) {
             let (row_key, sorted) = scanned?;
             let SortedKey { row, location, key_bytes, value_bytes } = rows::decode(&row_key, sorted)?;
             let key = row_key.slice(1..);
+
             self.write(rows::history_key(row.at(), &key), Some(encode(&location)))?;
             if self.leases.contains_key(&row.lease) {
                 let attachment = rows::row_key(TABLE_LEASE_KEYS, &rows::lease_key(row.lease, &key));
@@ -157,10 +162,12 @@ impl Sorter {
             } else if row.lease != 0 {
                 totals.keys_with_missing_lease += 1;
             }
+
             totals.keys += 1;
             totals.longest_key.consider(&key, key_bytes);
             totals.largest_value.consider(&key, value_bytes);
         }
+
         self.flush()?;
         Ok(Import { scratch: self.scratch.snapshot(), leases: self.leases, totals })
     }
@@ -187,7 +194,7 @@ impl Import {
     /// returns the key and value at a location that was passed to [`Sorter::put`].
     ///
     /// The state is at `position`, and all its history is compacted. Leases have their full TTL and no owner.
-    /// Below level 7, the first caller that renews one becomes its owner.
+    /// Below feature level 7, the first caller that renews one becomes its owner.
     ///
     /// # Panics
     /// If a key is longer than 32 KiB.
@@ -200,6 +207,9 @@ impl Import {
     ) -> Result<StagedSnapshot, E> {
         let longest = self.totals.longest_key.bytes;
         assert!(longest <= KEY_BYTES_MAX as u64, "a key of {longest} bytes cannot be imported");
+
+        // Convert each scratch row to the real row with the same key. The system rows sort after all of
+        // these.
         let tables = [TABLE_KEYS, TABLE_HISTORY, TABLE_LEASE_KEYS].map(|table| scan(&*self.scratch, table));
         let keyspace = tables.into_iter().flatten().map(|scanned| {
             let (key, scratch_row) = scanned.map_err(StoreError::from)?;
@@ -217,13 +227,20 @@ impl Import {
             };
             Ok::<_, E>((key, row))
         });
-        let mut failure = None;
         let all = keyspace.chain(self.system_rows(position).chain(access.rows()).map(Ok));
+
+        // The row store takes only infallible rows, so end them at the first error and report that
+        // afterwards.
+        let mut failure = None;
         let mut replacement = target.begin_replace().map_err(StoreError::from)?;
         let added =
             replacement.add(&mut all.map_while(|row| row.map_err(|error| failure = Some(error)).ok()));
         added.map_err(StoreError::from)?;
-        failure.map_or(Ok(StagedSnapshot::new(replacement, position.applied_index)), Err)
+
+        match failure {
+            Some(error) => Err(error),
+            None => Ok(StagedSnapshot::new(replacement, position.applied_index)),
+        }
     }
 
     /// Returns `lease` if that lease exists, and otherwise 0.
@@ -245,6 +262,7 @@ impl Import {
                 Lease { ttl_ms, deadline_ms: position.time_ms + ttl_ms, is_shared, ..Lease::default() };
             (rows::number_key(TABLE_LEASES, number), encode(&lease))
         });
+
         let durable = Durable {
             position: Position { compacted: position.revision, ..position },
             live_keys: self.totals.keys,

@@ -116,35 +116,37 @@ impl SnapshotSource {
         if self.is_done {
             return Ok(None);
         }
+
+        // Fill the chunk with rows. A row that does not fit stays in the iterator for the next chunk.
         let mut payload = BytesMut::new();
         let before = self.totals;
         let mut first = None;
-        loop {
-            match self.rows.peek() {
-                None => break,
-                Some(Ok((key, value))) => {
-                    let size = 8 + key.len() + value.len();
-                    if !payload.is_empty() && HEADER_BYTES + payload.len() + size > bytes_max {
-                        break;
-                    }
-                    if first.is_none() {
-                        first = Some(key.clone());
-                    }
-                    payload.put_u32_le(key.len() as u32);
-                    payload.put_u32_le(value.len() as u32);
-                    payload.put_slice(key);
-                    payload.put_slice(value);
-                    self.totals.add_row(key, value);
-                    self.rows.next();
-                }
-                Some(Err(error)) => return Err(error.clone().into()),
+        while let Some(row) = self.rows.peek() {
+            let (key, value) = row.as_ref().map_err(RowStoreError::clone)?;
+            let size = 8 + key.len() + value.len();
+            if !payload.is_empty() && HEADER_BYTES + payload.len() + size > bytes_max {
+                break;
             }
+
+            if first.is_none() {
+                first = Some(key.clone());
+            }
+            payload.put_u32_le(key.len() as u32);
+            payload.put_u32_le(value.len() as u32);
+            payload.put_slice(key);
+            payload.put_slice(value);
+            self.totals.add_row(key, value);
+            self.rows.next();
         }
+
+        // Remember where the chunk starts, so that the transfer can resume there.
         let sequence = self.starts.len() as u32;
         self.starts.push((first, before));
         if !payload.is_empty() {
             return Ok(Some(self.seal(KIND_ROWS, sequence, &payload)));
         }
+
+        // No rows are left, so this is the last chunk, which has the totals.
         self.is_done = true;
         payload.put_u64_le(self.position.applied_index);
         payload.put_u64_le(self.totals.rows);
@@ -161,6 +163,8 @@ impl SnapshotSource {
         if index > made {
             return Err(bad_chunk(format!("chunk {sequence} was requested, but only {made} exist")));
         }
+
+        // If the requested chunk is the next one anyway, there is nothing to rewind.
         if let Some((first, totals)) = self.starts.get(index).cloned() {
             let rows: RowIter = match first {
                 Some(key) => self.row_store.scan(Bound::Included(&key), Bound::Unbounded),
@@ -174,6 +178,7 @@ impl SnapshotSource {
         Ok(())
     }
 
+    /// Puts a header before a payload, and adds the chunk's checksum to the totals.
     fn seal(&mut self, kind: u8, sequence: u32, payload: &[u8]) -> Bytes {
         let mut chunk = BytesMut::with_capacity(HEADER_BYTES + payload.len());
         chunk.put_u64_le(0);
@@ -181,6 +186,7 @@ impl SnapshotSource {
         chunk.put_u8(kind);
         chunk.put_u32_le(sequence);
         chunk.put_slice(payload);
+
         let checksum = xxh3_64(&chunk[8..]);
         chunk[..8].copy_from_slice(&checksum.to_le_bytes());
         self.totals.add_chunk(checksum);
@@ -268,8 +274,10 @@ impl SnapshotSink {
     /// [`StoreError::BadChunk`] and has no effect.
     pub fn add_chunk(&mut self, chunk: &Bytes) -> Result<(), StoreError> {
         let (checksum, kind, payload) = self.check(chunk)?;
+
         match kind {
             KIND_ROWS => {
+                // Count into a copy, so that a malformed payload leaves the totals unchanged.
                 let mut totals = self.totals;
                 let rows = read_rows(payload, &mut totals)?;
                 self.totals = totals;
@@ -280,6 +288,7 @@ impl SnapshotSink {
             KIND_LAST => self.index = Some(self.read_last(payload)?),
             kind => return Err(bad_chunk(format!("its kind {kind} is unknown"))),
         }
+
         self.totals.add_chunk(checksum);
         self.sequence += 1;
         Ok(())
@@ -295,6 +304,8 @@ impl SnapshotSink {
         {
             self.kept_prefixes.push(Bytes::copy_from_slice(prefix));
         }
+
+        // Without tokens, a token's row is dropped, but a user stays and only loses its password.
         if key.first() == Some(&TABLE_TOKENS) {
             self.token_owners.push(rows::decode::<Token>(&key, value.clone())?.name);
             if self.drops_tokens {
@@ -309,6 +320,7 @@ impl SnapshotSink {
                 value = prost::Message::encode_to_vec(&User::default()).into();
             }
         }
+
         self.pending_bytes += key.len() + value.len();
         self.pending.push((key, value));
         if self.pending_bytes >= self.batch_bytes {
@@ -317,35 +329,44 @@ impl SnapshotSink {
         Ok(())
     }
 
+    /// Verifies a chunk's header, and returns its checksum, kind and payload.
     fn check(&self, chunk: &Bytes) -> Result<(u64, u8, Bytes), StoreError> {
         if chunk.len() < HEADER_BYTES {
             return Err(bad_chunk(format!("its {} bytes are shorter than a header", chunk.len())));
         }
+
         let mut header = chunk.slice(..HEADER_BYTES);
         let checksum = header.get_u64_le();
         if checksum != xxh3_64(&chunk[8..]) {
             return Err(bad_chunk("its checksum does not match".into()));
         }
-        let (format, kind, sequence) = (header.get_u8(), header.get_u8(), header.get_u32_le());
+
+        let format = header.get_u8();
+        let kind = header.get_u8();
+        let sequence = header.get_u32_le();
         if format != FORMAT {
             return Err(StoreError::UnknownFormat { found: u32::from(format), known: u32::from(FORMAT) });
         }
         if sequence != self.sequence || self.is_complete() {
             return Err(bad_chunk(format!("expected chunk {}, got {sequence}", self.sequence)));
         }
+
         Ok((checksum, kind, chunk.slice(HEADER_BYTES..)))
     }
 
+    /// Verifies the totals in the last chunk, and returns the snapshot's index.
     fn read_last(&self, mut payload: Bytes) -> Result<u64, StoreError> {
         if payload.len() != TOTALS_BYTES {
             return Err(bad_chunk(format!("its totals have {} bytes", payload.len())));
         }
+
         let index = payload.get_u64_le();
         let totals =
             Totals { rows: payload.get_u64_le(), bytes: payload.get_u64_le(), chain: payload.get_u64_le() };
         if totals != self.totals {
             return Err(bad_chunk(format!("received {:?}, but {totals:?} were sent", self.totals)));
         }
+
         // Check the snapshot's format and feature level now, before it can replace a good state.
         let applied = Durable::read(self.meta.clone())?.position.applied_index;
         if applied != index {
@@ -394,11 +415,14 @@ fn read_rows(mut payload: Bytes, totals: &mut Totals) -> Result<Vec<(Bytes, Byte
         if payload.len() < 8 {
             return Err(short());
         }
-        let (key_len, value_len) = (payload.get_u32_le() as usize, payload.get_u32_le() as usize);
+        let key_len = payload.get_u32_le() as usize;
+        let value_len = payload.get_u32_le() as usize;
         if payload.len() < key_len + value_len {
             return Err(short());
         }
-        let (key, value) = (payload.split_to(key_len), payload.split_to(value_len));
+
+        let key = payload.split_to(key_len);
+        let value = payload.split_to(value_len);
         totals.add_row(&key, &value);
         rows.push((key, value));
     }

@@ -94,6 +94,7 @@ pub(crate) fn wrong_guesses(
     // Sort the keys, so that the row store's blocks are read one after another.
     let mut keys: Vec<&Bytes> = guesses.iter().collect();
     keys.sort_unstable();
+
     let mut wrong = 0;
     for key in keys {
         if beneath(key)?.is_some_and(|row| layers::is_live(&row, floor)) {

@@ -77,18 +77,21 @@ impl FlushJob {
     /// later. Any other failure is not retried.
     pub fn run(&self) -> Result<u64, StoreError> {
         drop(self.retired.take());
-        if let Some(mut run) = self.frozen.progress.begin() {
-            match self.write() {
-                Ok(durable) => run.ended = Stage::Ended(Some(Box::new(durable))),
-                Err(error) => {
-                    if error.is_disk_full() {
-                        run.ended = Stage::Waiting;
-                    }
-                    return Err(error);
+        let Some(mut run) = self.frozen.progress.begin() else { return Ok(self.index()) };
+
+        match self.write() {
+            Ok(durable) => {
+                run.ended = Stage::Ended(Some(Box::new(durable)));
+                Ok(self.index())
+            }
+            Err(error) => {
+                // After any other error, the guard records the flush as failed.
+                if error.is_disk_full() {
+                    run.ended = Stage::Waiting;
                 }
+                Err(error)
             }
         }
-        Ok(self.index())
     }
 
     /// Checks for free space before the flush writes, so that a failing flush does not take the last free
@@ -100,16 +103,21 @@ impl FlushJob {
         if free >= needed {
             return Ok(());
         }
+
         let message = format!("the disk has {free} bytes free, but up to {needed} may be needed");
         Err(RowStoreError { call: "flush", message, kind: FailureKind::NoSpace })
     }
 
+    /// Writes the overlay (memtable) and the sweep's deletions in one ingestion, and returns the new durable
+    /// state.
     fn write(&self) -> Result<Durable, StoreError> {
         self.check_free_space()?;
+
         // Take the row store snapshot only now: a flush that waits for disk space must not pin obsolete
         // files.
         let beneath = &*self.row_store.snapshot();
         let changes = self.resolve(beneath)?;
+
         // Remove garbage rows at least as fast as new rows arrive, or the history on disk would keep growing.
         let budget = Budget {
             rows: self.sweep_rows.max(2 * self.frozen.changes),
@@ -117,6 +125,7 @@ impl FlushJob {
         };
         let sweep = sweep::plan(beneath, &self.durable, &self.frozen, budget)?;
 
+        // Collect and sort all rows other than the new keys and history, including the new metadata row.
         let position = self.frozen.position;
         let periods = self.periods(&changes.history, self.row_store.size_bytes());
         let durable = Durable { position, live_keys: changes.live_keys, sweep: sweep.done, periods };
@@ -125,6 +134,8 @@ impl FlushJob {
         system.extend(self.stamp_rows(beneath, durable.sweep.swept)?);
         system.insert(Bytes::from_static(META_KEY), Some(Bytes::from(durable.to_row().encode_to_vec())));
 
+        // Encode the keys and the history while the row store ingests them, and index the history along the
+        // way.
         let revisions = self.durable.position.revision + 1..=durable.position.revision;
         let mut segment = Segment::new(revisions.clone());
         let history = changes.history.iter().map(|change| {
@@ -138,6 +149,7 @@ impl FlushJob {
         // The flushed rows are already in the row store, so the flush must not be retried if a later step
         // fails.
         self.row_store.persist().map_err(|error| RowStoreError { kind: FailureKind::Other, ..error })?;
+
         // While any journal has entries, rows below the clear may still be read.
         if let Some((clear, _)) = &durable.sweep.clear
             && durable.sweep.journals.is_empty()
@@ -145,16 +157,16 @@ impl FlushJob {
             self.row_store
                 .abandon(rows::number_key(TABLE_HISTORY, 0)..rows::number_key(TABLE_HISTORY, *clear));
         }
+
+        // Bring the in-memory indexes up to the new rows.
         if !revisions.is_empty() {
             self.history.insert(segment);
         }
         self.history.prune(durable.position.compacted);
         let point = ReadPoint { revision: position.revision, clear: position.last_clear };
-        self.keys.advance(
-            &self.durable,
-            point,
-            changes.keys.iter().map(|change| change.index_entry(point.clear)),
-        );
+        let entries = changes.keys.iter().map(|change| change.index_entry(point.clear));
+        self.keys.advance(&self.durable, point, entries);
+
         Ok(durable)
     }
 
@@ -191,19 +203,21 @@ impl FlushJob {
     /// Returns the rows for the memtable's stamps, and the deletions of the blocks that this flush has swept.
     fn stamp_rows(&self, row_store: &dyn RowSnapshot, swept: u64) -> Result<Vec<Change>, StoreError> {
         let key = |revision| rows::number_key(TABLE_STAMPS, revision);
-        let (was_swept, mut changes) = (self.durable.sweep.swept, Vec::new());
+        let mut changes = Vec::new();
+
+        let was_swept = self.durable.sweep.swept;
         if was_swept < swept {
             for row in row_store.scan(Bound::Included(&key(was_swept)), Bound::Excluded(&key(swept))) {
                 changes.push((row?.0, None));
             }
         }
+
+        // A block has consecutive revisions, and is stored under the last of them.
         let stamps: Vec<_> = self.frozen.overlay.stamps().collect();
         let runs = stamps.chunk_by(|one, next| one.revision + 1 == next.revision);
         for block in runs.flat_map(|run| run.chunks(BLOCK_REVISIONS)) {
-            changes.push((
-                key(block[block.len() - 1].revision),
-                Some(StampBlock::new(block).encode_to_vec().into()),
-            ));
+            let last_revision = block[block.len() - 1].revision;
+            changes.push((key(last_revision), Some(StampBlock::new(block).encode_to_vec().into())));
         }
         Ok(changes)
     }
@@ -212,10 +226,13 @@ impl FlushJob {
     fn resolve(&self, row_store: &dyn RowSnapshot) -> Result<Changes<'_>, StoreError> {
         let mut changes = Changes::default();
         let mut wrong_guesses = 0;
+
         for (key, rows) in self.frozen.overlay.iter() {
+            // The key's row in the row store is looked up at most once, and only if a change needs it.
             let mut beneath: Option<Option<KeyRow>> = None;
             let mut rows = rows.enumerate().peekable();
-            while let Some((newer, (revision, row))) = rows.next() {
+            while let Some((newer_changes, (revision, row))) = rows.next() {
+                // The lookup supplies a blind put's predecessor and counters, or a deleted value's length.
                 let replaces_flushed =
                     row.previous.is_none_or(|at| at.revision <= self.durable.position.revision);
                 let needs_lookup = row.previous.is_none()
@@ -225,16 +242,20 @@ impl FlushJob {
                     beneath = Some(layers::newest_in_row_store(row_store, &key)?);
                 }
                 let base = beneath.as_ref().and_then(Option::as_ref);
+
                 let (create_revision, version) = layers::resolve_counters(row.counters, base);
-                if is_wrong_guess(row.counters, || Ok(base.cloned()))? {
+                if is_wrong_guess(row.counters, base) {
                     wrong_guesses += 1;
                 }
+
+                // Every change goes into the history, and the newest also becomes the key's row.
                 let previous = row.previous.unwrap_or_else(|| base.map(KeyRow::at).unwrap_or_default());
                 let change = KeyChange { key: key.clone(), revision, create_revision, version, row };
-                if newer == 0 {
+                if newer_changes == 0 {
                     changes.keys.push(change.clone());
                 }
 
+                // Estimate the space that compacting this change will free.
                 let replaced_len = match rows.peek() {
                     Some((_, (_, older))) => Some(older.value.len() as u64),
                     // Without a lookup, the old value is presumed to be as long as the new one.
@@ -247,6 +268,7 @@ impl FlushJob {
                 changes.history.push(HistoryChange::Key { change, previous, replaced_bytes });
             }
         }
+
         changes.history.extend(self.frozen.clears.iter().copied().map(HistoryChange::Clear));
         changes.history.sort_unstable_by(|one, other| one.sort_key().cmp(&other.sort_key()));
         changes.live_keys = self.frozen.key_count.apply_to(self.durable.live_keys, wrong_guesses);
@@ -350,6 +372,7 @@ impl HistoryChange<'_> {
                 ..HistoryRow::default()
             },
         };
+
         let at = match self {
             HistoryChange::Key { change, .. } => change.row.at(change.revision),
             HistoryChange::Clear(clear) => ChangeAt { revision: clear.revision, shared: false },
@@ -381,14 +404,12 @@ impl<L: Iterator<Item = Change>, S: Iterator<Item = Change>> Iterator for Merge<
     }
 }
 
-fn is_wrong_guess(
-    counters: Counters,
-    beneath: impl FnOnce() -> Result<Option<KeyRow>, StoreError>,
-) -> Result<bool, StoreError> {
+/// Returns whether a blind put counted its key as new, although `beneath` shows that the key existed.
+fn is_wrong_guess(counters: Counters, beneath: Option<&KeyRow>) -> bool {
     match counters {
         Counters::Deferred { guessed_new: true, floor, .. } => {
-            Ok(beneath()?.is_some_and(|row| layers::is_live(&row, floor)))
+            beneath.is_some_and(|row| layers::is_live(row, floor))
         }
-        _ => Ok(false),
+        _ => false,
     }
 }

@@ -28,7 +28,7 @@ use crate::row_store::{Change, RowSnapshot};
 use crate::tables::prefixes::PrefixRules;
 
 /// The garbage rows to remove in one flush, and the progress of garbage collection (the sweep) afterwards.
-pub(crate) struct Plan {
+pub(crate) struct SweepPlan {
     pub(crate) done: Sweep,
     /// The rows to remove, and the journals' new rows, unsorted. Some may be duplicates or already removed.
     pub(crate) rows: Vec<Change>,
@@ -59,16 +59,21 @@ pub(crate) fn plan(
     durable: &Durable,
     frozen: &Frozen,
     mut budget: Budget,
-) -> Result<Plan, StoreError> {
-    let (plan, rules) = (Plan { done: durable.sweep.clone(), rows: Vec::new() }, &*frozen.prefixes);
+) -> Result<SweepPlan, StoreError> {
+    let plan = SweepPlan { done: durable.sweep.clone(), rows: Vec::new() };
+    let rules = &*frozen.prefixes;
     let mut sweeper =
         Sweeper { row_store, rules, lowest_floor: rules.lowest_floor(), stamps: Vec::new(), plan };
+
     sweeper.sweep_journals(budget.rows)?;
+
     // Garbage collection scans only flushed history, so it cannot go beyond the row store's revision.
     let reachable = frozen.position.compacted.min(durable.position.revision);
     if durable.sweep.swept < reachable {
         sweeper.scan_history(reachable, &mut budget)?;
     }
+
+    // Continue the scan for the keys that a clear hides, or start one.
     sweeper.choose_clear(durable.position.last_clear, reachable)?;
     if let Some((clear, cursor)) = sweeper.plan.done.clear.take() {
         sweeper.scan_keys(clear, cursor, budget)?;
@@ -76,6 +81,7 @@ pub(crate) fn plan(
         // garbage remains.
         sweeper.choose_clear(durable.position.last_clear, reachable)?;
     }
+
     Ok(sweeper.plan)
 }
 
@@ -86,7 +92,7 @@ struct Sweeper<'a> {
     lowest_floor: u64,
     /// The last block of stamps that was read.
     stamps: Vec<Stamp>,
-    plan: Plan,
+    plan: SweepPlan,
 }
 
 impl Sweeper<'_> {
@@ -117,17 +123,22 @@ impl Sweeper<'_> {
         Ok(())
     }
 
+    /// Sweeps the history from where the last flush stopped, up to the revision `up_to` or the end of the
+    /// budget.
     fn scan_history(&mut self, up_to: u64, budget: &mut Budget) -> Result<(), StoreError> {
         let start = rows::number_key(TABLE_HISTORY, self.plan.done.swept + 1);
         let end = rows::number_key(TABLE_HISTORY, up_to + 1);
+
         for row in self.row_store.scan(Bound::Included(&start), Bound::Excluded(&end)) {
             let (row_key, row) = row?;
             let ChangeAt { revision, shared } = rows::parse_history_key(&row_key)?;
+
             // Never stop the garbage scan between two changes of the same revision.
             if budget.is_spent() && revision > self.plan.done.swept {
                 return Ok(());
             }
             budget.spend(&row);
+
             let change: HistoryRow = rows::decode(&row_key, row)?;
             let kind = match change.kind() {
                 ChangeKind::Put => EntryKind::Put,
@@ -138,27 +149,35 @@ impl Sweeper<'_> {
             self.remove_or_spare(JournalEntry { revision, key: change.key, row }, budget)?;
             self.plan.done.swept = revision;
         }
+
         self.plan.done.swept = up_to;
         Ok(())
     }
 
+    /// Sweeps the keys that the clear (delete-all) at revision `clear` hides, from `cursor` on.
     fn scan_keys(&mut self, clear: u64, cursor: Bytes, mut budget: Budget) -> Result<(), StoreError> {
         let clears = self.clears(self.lowest_floor.max(self.plan.done.clear_swept), clear)?;
         let start = rows::row_key(TABLE_KEYS, &cursor);
         let end = [TABLE_KEYS + 1];
+
         for (scanned, row) in self.row_store.scan(Bound::Included(&start), Bound::Excluded(&end)).enumerate()
         {
             let (row_key, row) = row?;
             let key = row_key.slice(1..);
+
+            // Scan at least one key, so that the cursor advances even if the history has used up the budget.
             if budget.is_spent() && scanned > 0 {
                 self.plan.done.clear = Some((clear, key));
                 return Ok(());
             }
             budget.spend(&row);
+
+            // Find the first clear after the key's newest change. Without one, the key is not hidden.
             let newest: KeyRow = rows::decode(&row_key, row)?;
             let Some(&revision) = clears.get(clears.partition_point(|clear| *clear < newest.revision)) else {
                 continue;
             };
+
             if self.rules.keeping(&key).is_none() {
                 self.plan.rows.extend([(rows::history_key(newest.at(), &key), None), (row_key, None)]);
             } else if !newest.deleted {
@@ -166,19 +185,25 @@ impl Sweeper<'_> {
                 self.remove_or_spare(JournalEntry { revision, key, row }, &mut budget)?;
             }
         }
+
         self.plan.done.clear_swept = clear;
         Ok(())
     }
 
     /// Removes the rows that a change has made unreadable.
     fn remove(&mut self, entry: &JournalEntry) -> Result<(), StoreError> {
-        let (key, kind, removed) = (&entry.key, entry.row.kind(), &mut self.plan.rows);
+        let key = &entry.key;
+        let kind = entry.row.kind();
+        let removed = &mut self.plan.rows;
+
         if entry.row.previous > 0 {
             removed.push((rows::history_key(entry.replaced(), key), None));
         }
         if kind == EntryKind::Delete {
             removed.push((rows::history_key(entry.at(), key), None));
         }
+
+        // The row of a deleted key goes too, unless the key has been written again.
         if matches!(kind, EntryKind::Delete | EntryKind::ClearedKey)
             && layers::newest_in_row_store(self.row_store, key)?
                 .is_some_and(|newest| newest.revision <= entry.revision)

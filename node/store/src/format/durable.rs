@@ -77,6 +77,7 @@ impl Durable {
     pub(crate) fn read(row: Option<Bytes>) -> Result<Durable, StoreError> {
         let Some(row) = row else { return Ok(Durable::default()) };
         let row: MetaRow = rows::decode(META_KEY, row)?;
+
         if row.format != FORMAT {
             return Err(StoreError::UnknownFormat { found: row.format, known: FORMAT });
         }
@@ -86,6 +87,7 @@ impl Durable {
         let digest: [u8; 16] = row.digest[..]
             .try_into()
             .map_err(|_| StoreError::corrupt(format!("the digest has {} bytes", row.digest.len())))?;
+
         Ok(Durable {
             position: Position {
                 applied_index: row.applied_index,

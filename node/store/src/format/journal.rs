@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::rows::{self, ChangeAt, TABLE_JOURNALS};
 use super::stamps::Stamp;
 use crate::error::StoreError;
-use crate::row_store::RowSnapshot;
+use crate::row_store::{RowIter, RowSnapshot};
 
 /// The length of a row key before the changed key: the table, the journal's ID and the revision.
 const HEAD_BYTES: usize = 17;
@@ -103,9 +103,15 @@ pub(crate) fn entries(
     id: u64,
     revisions: RangeInclusive<u64>,
 ) -> impl Iterator<Item = Result<JournalEntry, StoreError>> + use<> {
-    let (start, end) = (row_key(id, *revisions.start(), &[]), row_key(id, revisions.end() + 1, &[]));
-    let found = (start < end).then(|| row_store.scan(Bound::Included(&start), Bound::Excluded(&end)));
-    found.into_iter().flatten().map(|row| {
+    let start = row_key(id, *revisions.start(), &[]);
+    let end = row_key(id, revisions.end() + 1, &[]);
+    let found: RowIter = if start < end {
+        row_store.scan(Bound::Included(&start), Bound::Excluded(&end))
+    } else {
+        Box::new(std::iter::empty())
+    };
+
+    found.map(|row| {
         let (row_key, row) = row?;
         let revision = rows::read_number(&row_key[HEAD_BYTES - size_of::<u64>()..])?;
         Ok(JournalEntry { revision, key: row_key.slice(HEAD_BYTES..), row: rows::decode(&row_key, row)? })

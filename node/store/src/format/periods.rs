@@ -110,6 +110,8 @@ pub(crate) fn record(
 
     let mut periods = [earlier, &flushed].concat();
     periods.retain(|period| period.last_revision > compacted);
+
+    // Merge the smallest neighbours first, which loses the least precision.
     while periods.len() > PERIODS_MAX {
         let pair_weight = |newer: &usize| periods[newer - 1].weight() + periods[*newer].weight();
         let newer = (1..periods.len()).min_by_key(pair_weight).expect("there are several periods");

@@ -44,24 +44,29 @@ impl StampBlock {
     /// Encodes the stamps of one or more consecutive revisions.
     pub(crate) fn new(stamps: &[&Stamp]) -> StampBlock {
         let mut block = StampBlock { first_revision: stamps[0].revision, ..StampBlock::default() };
-        let (mut positions, mut previous_ms) = (BTreeMap::new(), 0);
+        let mut positions = BTreeMap::new();
+        let mut previous_ms = 0;
+
         for stamp in stamps {
             block.time_steps_ms.push(stamp.unix_ms.wrapping_sub(previous_ms).cast_signed());
             previous_ms = stamp.unix_ms;
-            block.authors.push(*positions.entry(&*stamp.author).or_insert_with(|| {
+
+            let author = *positions.entry(&*stamp.author).or_insert_with(|| {
                 block.names.push(stamp.author.to_string());
                 block.names.len() as u32 - 1
-            }));
+            });
+            block.authors.push(author);
         }
         block
     }
 
     pub(crate) fn into_stamps(self) -> Result<Vec<Stamp>, StoreError> {
         let names: Vec<Arc<str>> = self.names.into_iter().map(Arc::from).collect();
-        let (mut stamps, mut unix_ms) = (Vec::new(), 0_u64);
-        for (revision, (step_ms, author)) in
-            (self.first_revision..).zip(self.time_steps_ms.iter().zip(self.authors))
-        {
+        let encoded = self.time_steps_ms.iter().zip(self.authors);
+
+        let mut stamps = Vec::new();
+        let mut unix_ms = 0_u64;
+        for (revision, (step_ms, author)) in (self.first_revision..).zip(encoded) {
             let author =
                 names.get(author as usize).ok_or_else(|| StoreError::corrupt("a stamp has no author"))?;
             unix_ms = unix_ms.wrapping_add_signed(*step_ms);
@@ -79,6 +84,7 @@ pub(crate) fn read(
 ) -> Result<Option<Stamp>, StoreError> {
     let position = |block: &[Stamp]| block.binary_search_by_key(&revision, |stamp| stamp.revision).ok();
     if position(block).is_none() {
+        // A block is stored under its last revision, so only the first one from here on can have the stamp.
         let start = rows::number_key(TABLE_STAMPS, revision);
         if let Some(row) =
             row_store.scan(Bound::Included(&start), Bound::Excluded(&[TABLE_STAMPS + 1])).next()

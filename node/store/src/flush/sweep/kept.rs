@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use prost::Message;
 
 use super::{Budget, Sweeper};
@@ -11,6 +12,7 @@ use crate::format::journal::{self, EntryKind, JournalEntry};
 use crate::format::rows::JournalState;
 use crate::format::stamps;
 use crate::mvcc::layers;
+use crate::tables::prefixes::KeptHistory;
 
 /// The approximate size of a journal's row and a history row, without keys, values and names.
 const ENTRY_BYTES: usize = 80;
@@ -23,31 +25,57 @@ impl Sweeper<'_> {
         mut entry: JournalEntry,
         budget: &mut Budget,
     ) -> Result<(), StoreError> {
-        let all = (entry.row.kind() == EntryKind::Clear).then(|| self.rules.kept());
-        let concerned = all.into_iter().flatten().chain(self.rules.keeping(&entry.key));
-        let ids: Vec<u64> =
-            concerned.filter(|(_, kept)| kept.floor < entry.revision).map(|(_, kept)| kept.id).collect();
-        if ids.is_empty() {
+        let journals = self.journals_that_need(&entry);
+        if journals.is_empty() {
             return self.remove(&entry);
         }
+
         if entry.row.kind() != EntryKind::ClearedKey {
-            if let Some(stamp) = stamps::read(self.row_store, entry.revision, &mut self.stamps)? {
-                (entry.row.unix_ms, entry.row.author) = (Some(stamp.unix_ms), stamp.author.to_string());
-            }
+            // The sweep removes the revision's time and author, so the entry needs its own copy.
+            self.copy_stamp(&mut entry)?;
         } else if entry.revision <= self.plan.done.clear_swept {
-            return Ok(()); // The scan for an earlier clear has recorded this key.
+            // The scan for an earlier clear has recorded this key.
+            return Ok(());
         }
+
+        // The entry is charged with the space of the replaced value, which it keeps on disk.
         let replaced = layers::change_row(self.row_store, entry.replaced(), &entry.key)?.unwrap_or_default();
         entry.row.bytes =
             (ENTRY_BYTES + 2 * entry.key.len() + entry.row.author.len() + replaced.value.len()) as u64;
-        for id in ids {
+
+        for id in journals {
             budget.spend(&replaced.value);
-            let journal = self.plan.done.journals.entry(id).or_default();
-            journal.bytes += entry.row.bytes;
-            journal.is_behind |= journal.bytes > journal.budget_bytes;
-            self.plan.rows.push((entry.row_key(id), Some(entry.row.encode_to_vec().into())));
+            self.append(id, &entry);
         }
         Ok(())
+    }
+
+    /// Returns the IDs of the journals whose prefix a change concerns, and whose floor is below the change.
+    fn journals_that_need(&self, entry: &JournalEntry) -> Vec<u64> {
+        let id_if_needed =
+            |(_, kept): (&Bytes, KeptHistory)| (kept.floor < entry.revision).then_some(kept.id);
+        if entry.row.kind() == EntryKind::Clear {
+            self.rules.kept().filter_map(id_if_needed).collect()
+        } else {
+            self.rules.keeping(&entry.key).and_then(id_if_needed).into_iter().collect()
+        }
+    }
+
+    /// Gives an entry the time and the author of its revision, if those were recorded.
+    fn copy_stamp(&mut self, entry: &mut JournalEntry) -> Result<(), StoreError> {
+        if let Some(stamp) = stamps::read(self.row_store, entry.revision, &mut self.stamps)? {
+            entry.row.unix_ms = Some(stamp.unix_ms);
+            entry.row.author = stamp.author.to_string();
+        }
+        Ok(())
+    }
+
+    /// Adds an entry to a journal. One that exceeds its budget needs another sweep, which finds a new floor.
+    fn append(&mut self, id: u64, entry: &JournalEntry) {
+        let journal = self.plan.done.journals.entry(id).or_default();
+        journal.bytes += entry.row.bytes;
+        journal.is_behind |= journal.bytes > journal.budget_bytes;
+        self.plan.rows.push((entry.row_key(id), Some(entry.row.encode_to_vec().into())));
     }
 
     /// Removes the entries that their floors have passed, and finds the journals that exceed their budgets.
@@ -56,13 +84,19 @@ impl Sweeper<'_> {
         let limits: BTreeMap<u64, (u64, u64)> = rules
             .filter_map(|state| Some((state.kept?.id, (state.kept?.floor, state.rule.keep_history_bytes?))))
             .collect();
+
         for (id, mut state) in std::mem::take(&mut self.plan.done.journals) {
+            // A journal whose prefix is no longer kept is released completely.
             let (floor, budget_bytes) = limits.get(&id).copied().unwrap_or((u64::MAX, 0));
-            (state.is_behind, state.trim_to, state.budget_bytes) = (false, None, budget_bytes);
+            state.is_behind = false;
+            state.trim_to = None;
+            state.budget_bytes = budget_bytes;
+
             self.release(id, &mut state, floor.min(self.plan.done.swept), rows_max)?;
             if !state.is_behind && state.bytes > budget_bytes {
                 state.trim_to = self.trim_point(id, &state, rows_max)?;
             }
+
             if state.bytes > 0 {
                 self.plan.done.journals.insert(id, state);
             }
@@ -70,6 +104,8 @@ impl Sweeper<'_> {
         Ok(())
     }
 
+    /// Removes up to `rows_max` of a journal's entries at or below `floor`, with the garbage that they
+    /// spared.
     fn release(
         &mut self,
         id: u64,
@@ -77,34 +113,41 @@ impl Sweeper<'_> {
         floor: u64,
         rows_max: usize,
     ) -> Result<(), StoreError> {
-        for (released, entry) in journal::entries(self.row_store, id, state.released + 1..=floor).enumerate()
-        {
+        let entries = journal::entries(self.row_store, id, state.released + 1..=floor);
+        for (released, entry) in entries.enumerate() {
             let entry = entry?;
             if released == rows_max {
-                (state.released, state.is_behind) = (entry.revision - 1, true);
+                // This entry remains, so its revision does not count as released.
+                state.released = entry.revision - 1;
+                state.is_behind = true;
                 return Ok(());
             }
+
+            // Every kept prefix needs a clear, so its garbage stays until all floors have passed it.
             if entry.row.kind() != EntryKind::Clear || entry.revision <= self.lowest_floor {
                 self.remove(&entry)?;
             }
             state.bytes -= entry.row.bytes;
             self.plan.rows.push((entry.row_key(id), None));
         }
+
         state.released = floor;
         Ok(())
     }
 
     /// Returns the lowest floor with which a journal fits its budget, or a step towards it.
     fn trim_point(&self, id: u64, state: &JournalState, rows_max: usize) -> Result<Option<u64>, StoreError> {
-        let (mut floor, mut bytes) = (None, state.bytes);
-        for entry in
-            journal::entries(self.row_store, id, state.released + 1..=self.plan.done.swept).take(rows_max)
-        {
+        let mut floor = None;
+        let mut bytes = state.bytes;
+
+        let entries = journal::entries(self.row_store, id, state.released + 1..=self.plan.done.swept);
+        for entry in entries.take(rows_max) {
             if bytes <= state.budget_bytes {
                 break;
             }
             let entry = entry?;
-            (floor, bytes) = (Some(entry.revision), bytes - entry.row.bytes);
+            floor = Some(entry.revision);
+            bytes -= entry.row.bytes;
         }
         Ok(floor)
     }
