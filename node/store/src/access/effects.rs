@@ -59,11 +59,14 @@ impl<'a> Effects<'a> {
     fn check_revoke(&self, number: u64) -> Result<(), Forbidden> {
         let Some(lease) = self.table.lease(number).filter(|lease| !lease.ended) else { return Ok(()) };
         let is_own = !lease.owner.is_empty() && lease.owner == self.name;
+
         if is_own || self.access.rights_of(self.name).is_admin() {
             self.check_deleted(self.table.keys_of(number, self.last_clear))?;
         } else if !lease.owner.is_empty() {
             return Ok(());
         }
+
+        // A caller needs no permission to release its own locks.
         if is_own { Ok(()) } else { self.check_released(number) }
     }
 
@@ -73,6 +76,7 @@ impl<'a> Effects<'a> {
         if self.table.lease(number).is_none_or(|lease| lease.ended || lease.owner != self.name) {
             return Ok(());
         }
+
         // One key stands for all that the same rules cover, so that a large lease is as quick to check as a
         // small one.
         let mut next = Some(Bytes::new()).filter(|_| !self.name.is_empty());
@@ -83,6 +87,7 @@ impl<'a> Effects<'a> {
             self.check_without_disclosure(Permission::Write, &key)?;
             next = self.rights.write.span_from(&key).and_then(|(_, end)| end.clone());
         }
+
         let is_held = |(token, name): &(u64, Bytes)| {
             self.table.request(name, *token).is_some_and(|request| request.held)
         };
@@ -95,9 +100,13 @@ impl<'a> Effects<'a> {
         else {
             return Ok(());
         };
+
+        // With a shared lease, the release deletes only the holder key.
         if !request.owns_lease(release.token) {
             return self.check_deleted(self.holder_key(request).into_iter());
         }
+
+        // Otherwise it ends the request's own lease, with all keys and locks that are attached to it.
         self.check_deleted(self.table.keys_of(request.lease, self.last_clear))?;
         if !request.owner.is_empty() && request.owner == self.name {
             return Ok(());

@@ -17,8 +17,8 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use bytes::Bytes;
 
 use crate::command::{
-    AddToken, Caller, EtcdDelete, EtcdOpKind, EtcdTxn, Forbidden, Limit, Operation, Permission, PutRole,
-    RevokeTokens, Role, Rule, Span, Txn, TxnOpKind, TxnTest, User,
+    AddToken, Caller, Conditional, EtcdDelete, EtcdOpKind, EtcdTxn, Forbidden, Limit, Operation, Permission,
+    PutRole, RevokeTokens, Role, Rule, Span, Txn, TxnOpKind, TxnTest, User,
 };
 use crate::error::StoreError;
 use crate::format::rows::{self, TABLE_ROLES, TABLE_TOKENS, TABLE_USERS};
@@ -124,6 +124,7 @@ impl Access {
         let mut access = Access::default();
         let scan = |table: u8| row_store.scan(Bound::Included(&[table]), Bound::Excluded(&[table + 1]));
         let name = |key: &Bytes| String::from_utf8_lossy(&key[1..]).into_owned();
+
         for row in scan(TABLE_ROLES) {
             let (key, row) = row?;
             access.roles.insert(name(&key), rows::decode(&key, row)?);
@@ -136,6 +137,7 @@ impl Access {
             let (key, row) = row?;
             Arc::make_mut(&mut access.users).insert(name(&key), rows::decode(&key, row)?);
         }
+
         access.index_members();
         Ok(access)
     }
@@ -170,13 +172,15 @@ impl Access {
         if ADMINISTRATORS.contains(&name) {
             return Arc::clone(&EVERYTHING);
         }
-        let cached =
-            |member: &Member| Arc::clone(member.rights.get_or_init(|| Arc::new(self.find_rights_of(name))));
-        let listed = self.members.get(name).map(cached);
-        listed.unwrap_or_else(|| match Account::of(name) {
+        if let Some(member) = self.members.get(name) {
+            return Arc::clone(member.rights.get_or_init(|| Arc::new(self.find_rights_of(name))));
+        }
+
+        // A service account that no role lists may still match a pattern, or a rule with a placeholder.
+        match Account::of(name) {
             Some(_) => Arc::new(self.find_rights_of(name)),
             None => Arc::clone(&self.anonymous),
-        })
+        }
     }
 
     /// Rebuilds the index of role members, in time linear in their number.
@@ -189,16 +193,20 @@ impl Access {
                 members.entry(member.clone()).or_default().roles.push(Arc::clone(&name));
             }
         }
+
         self.members = Arc::new(members);
         self.anonymous = Arc::new(self.find_rights_of(ANONYMOUS));
     }
 
     fn find_rights_of(&self, name: &str) -> Rights {
+        // A caller has the roles that list its name or a matching pattern, and `anonymous`.
         let account = Account::of(name);
         let patterns: Vec<String> = account.iter().flat_map(Account::patterns).collect();
-        let members = patterns.iter().map(String::as_str).chain([name]).filter_map(|it| self.members.get(it));
+        let names = patterns.iter().map(String::as_str).chain([name]);
+        let members = names.filter_map(|name| self.members.get(name));
         let roles: BTreeSet<&str> =
             members.flat_map(|member| &member.roles).map(|role| &**role).chain([ANONYMOUS]).collect();
+
         let rules = roles.iter().filter_map(|role| self.roles.get(*role)).flat_map(|role| &role.allow);
         let rights = Rights::of(rules, account.as_ref());
         Rights { roles: roles.into_iter().map(str::to_owned).collect(), ..rights }
@@ -234,10 +242,13 @@ impl Access {
     ) -> Option<Forbidden> {
         let rights = match caller {
             None if self.anonymous.is_admin || operation.is_internal() => return None,
+            // The receiving node has authorized the command, and no role or token has changed since.
             Some(caller) if caller.judged_at == position.access => return None,
             _ => self.current_rights(caller, position.time_ms),
         };
+
         match operation {
+            // Older builds require `write` to grant a lease, and all members must reach the same result.
             Operation::GrantLease(_) if position.level() < EFFECTS_LEVEL => {
                 rights.check(Permission::Write, Scope::Any).err()
             }
@@ -255,11 +266,13 @@ impl Access {
         };
         let needs_no_token =
             ADMINISTRATORS.contains(&&request.owner[..]) || request.owner.starts_with(KUBERNETES);
+
         let rights = if self.anonymous.is_admin || needs_no_token || has_token() {
             self.rights_of(&request.owner)
         } else {
             Arc::clone(&self.anonymous)
         };
+
         rights.check(Permission::Lock, Scope::One(&request.name)).is_ok()
             && (request.key.is_empty() || rights.check(Permission::Write, Scope::One(&request.key)).is_ok())
     }
@@ -285,6 +298,7 @@ impl Access {
             }
             (role, _) => role.clone(),
         };
+
         let before = match &role {
             Some(_) if !self.roles.contains_key(&put.name) && self.roles.len() >= ROLES_MAX => {
                 return Err(Limit::Roles);
@@ -292,6 +306,7 @@ impl Access {
             Some(role) => self.roles.insert(put.name.clone(), role.clone()),
             None => self.roles.remove(&put.name),
         };
+
         self.index_members();
         Ok((before.is_some(), role))
     }
@@ -304,18 +319,24 @@ impl Access {
         now_ms: u64,
         added_at: Option<u64>,
     ) -> Result<(Token, Vec<String>), Limit> {
-        let old = |token: &Token| token.has_expired(now_ms.saturating_sub(EXPIRED_TOKEN_RETENTION_MS));
-        let old = self.tokens.iter().filter(|(_, token)| old(token)).map(|(id, _)| id.clone());
-        let old: Vec<String> = old.collect();
+        let cutoff_ms = now_ms.saturating_sub(EXPIRED_TOKEN_RETENTION_MS);
+        let old = self.tokens.iter().filter(|(_, token)| token.has_expired(cutoff_ms));
+        let old: Vec<String> = old.map(|(id, _)| id.clone()).collect();
+
+        // Check the limit before removing anything, because a rejected command must have no effect.
         if self.tokens.len() - old.len() >= TOKENS_MAX {
             return Err(Limit::Tokens);
         }
         for id in &old {
             self.tokens.remove(id);
         }
-        let ends_ms = if add.ttl_ms == 0 { 0 } else { now_ms.saturating_add(add.ttl_ms) };
-        let (digest, added_at) = (Bytes::copy_from_slice(&add.digest), added_at.unwrap_or_default());
-        let token = Token { name: add.name.clone(), digest, ends_ms, added_at };
+
+        let token = Token {
+            name: add.name.clone(),
+            digest: Bytes::copy_from_slice(&add.digest),
+            ends_ms: if add.ttl_ms == 0 { 0 } else { now_ms.saturating_add(add.ttl_ms) },
+            added_at: added_at.unwrap_or_default(),
+        };
         self.tokens.insert(add.id.clone(), token.clone());
         Ok((token, old))
     }
@@ -401,20 +422,25 @@ pub struct Rights {
 struct Spans(Vec<(Bytes, Option<Bytes>)>);
 
 impl Spans {
+    /// Returns the union of the key ranges that some rules cover.
     fn of<'a>(rules: impl Iterator<Item = &'a Rule>) -> Spans {
         let end = |rule: &Rule| match rule.prefix.as_bytes() {
             key if rule.exact => Some([key, &[0]].concat().into()),
             prefix => end_of_prefix(prefix),
         };
-        let mut all: Vec<_> = rules.map(|rule| (end(rule), Bytes::from(rule.prefix.clone()))).collect();
-        all.sort_by(|(_, one), (_, other)| one.cmp(other));
+        let mut all: Vec<(Bytes, Option<Bytes>)> =
+            rules.map(|rule| (Bytes::from(rule.prefix.clone()), end(rule))).collect();
+        all.sort_by(|(one, _), (other, _)| one.cmp(other));
+
+        // Merge each range into the previous one if they overlap or touch. An end of `None` is unbounded.
         let mut spans: Vec<(Bytes, Option<Bytes>)> = Vec::new();
-        for (end, start) in all {
+        for (start, end) in all {
             match spans.last_mut() {
                 Some((_, None)) => break,
-                Some((_, Some(last))) if start <= *last => {
-                    if end.as_ref().is_none_or(|end| end > last) {
-                        spans.last_mut().into_iter().for_each(|span| span.1 = end.clone());
+                Some((_, last_end)) if last_end.as_ref().is_some_and(|last_end| start <= *last_end) => {
+                    let reaches_further = end.is_none() || end > *last_end;
+                    if reaches_further {
+                        *last_end = end;
                     }
                 }
                 _ => spans.push((start, end)),
@@ -423,11 +449,13 @@ impl Spans {
         Spans(spans)
     }
 
+    /// Returns the range that contains the key `start`.
     fn span_from(&self, start: &[u8]) -> Option<&(Bytes, Option<Bytes>)> {
         let after = self.0.partition_point(|(first, _)| &first[..] <= start);
         self.0.get(after.checked_sub(1)?).filter(|(_, end)| end.as_ref().is_none_or(|end| start < &end[..]))
     }
 
+    /// Returns whether the ranges cover a scope. They never touch, so one of them must cover all of it.
     fn have(&self, over: &Scope<'_>) -> bool {
         match over {
             Scope::Any => !self.0.is_empty(),
@@ -472,6 +500,7 @@ impl Rights {
                 |rule: &&Rule| rule.can.iter().any(|it| *it == can as i32 || *it == Permission::Admin as i32);
             Spans::of(rules.iter().filter(allows))
         };
+
         Rights {
             is_admin: spans(Permission::Admin).have(&ALL),
             roles: Vec::new(),
@@ -518,14 +547,12 @@ impl Rights {
         if self.is_admin {
             return Ok(());
         }
-        let changes = |key: &[u8], and_reads: bool| {
-            self.check(Permission::Write, Scope::One(key))?;
-            if and_reads { self.check(Permission::Read, Scope::One(key)) } else { Ok(()) }
-        };
+
         match operation {
-            Operation::Put(put) => changes(&put.key, put.want_previous),
-            Operation::Delete(delete) => changes(&delete.key, delete.want_previous),
-            Operation::Increment(increment) => changes(&increment.key, true),
+            Operation::Put(put) => self.check_write(Scope::One(&put.key), put.want_previous),
+            Operation::Delete(delete) => self.check_write(Scope::One(&delete.key), delete.want_previous),
+            // The reply reveals the counter's value.
+            Operation::Increment(increment) => self.check_write(Scope::One(&increment.key), true),
             Operation::Clear(_) => self.check(Permission::Write, ALL),
             Operation::DeleteRange(range) => {
                 self.check(Permission::Write, Scope::Range(&range.start, range.end.as_deref()))
@@ -535,9 +562,9 @@ impl Rights {
                 if let Some(range) = &bulk.unchanged {
                     self.check(Permission::Read, Scope::Range(&range.start, range.end.as_deref()))?;
                 }
-                bulk.changes.iter().try_for_each(|change| changes(&change.key, true))
+                bulk.changes.iter().try_for_each(|change| self.check_write(Scope::One(&change.key), true))
             }
-            Operation::EtcdTxn(steps) => self.authorize_etcd_txn(steps),
+            Operation::EtcdTxn(txn) => self.authorize_etcd_txn(txn),
             Operation::GrantLease(_) => self
                 .check(Permission::Lock, Scope::Any)
                 .or_else(|_| self.check(Permission::Write, Scope::Any)),
@@ -547,7 +574,11 @@ impl Rights {
             | Operation::RevokeLease(_) => self.check(Permission::Anything, Scope::Any),
             Operation::AcquireLock(acquire) => {
                 self.check(Permission::Lock, Scope::One(&acquire.name))?;
-                if acquire.key.is_empty() { Ok(()) } else { changes(&acquire.key, false) }
+                if acquire.key.is_empty() {
+                    Ok(())
+                } else {
+                    self.check(Permission::Write, Scope::One(&acquire.key))
+                }
             }
             Operation::ReleaseLock(release) => self.check(Permission::Lock, Scope::One(&release.name)),
             Operation::Compact(_)
@@ -560,6 +591,12 @@ impl Rights {
             | Operation::CompactKept(_)
             | Operation::RevokeTokens(_) => self.check(Permission::Admin, ALL),
         }
+    }
+
+    /// Checks that the caller may write these keys and, if the write also reads them, that it may read them.
+    fn check_write(&self, over: Scope<'_>, also_reads: bool) -> Result<(), Forbidden> {
+        self.check(Permission::Write, over)?;
+        if also_reads { self.check(Permission::Read, over) } else { Ok(()) }
     }
 
     /// Authorizes an etcd transaction. A read-only transaction is subject to the same permission rules,
@@ -579,17 +616,14 @@ impl Rights {
     fn authorize_step(&self, step: &EtcdOpKind) -> Result<(), Forbidden> {
         match step {
             EtcdOpKind::Read(select) => self.check(Permission::Read, (&select.span).into()),
-            EtcdOpKind::Put(put) => {
-                self.check(Permission::Write, Scope::One(&put.key))?;
-                if put.want_previous { self.check(Permission::Read, Scope::One(&put.key)) } else { Ok(()) }
-            }
+            EtcdOpKind::Put(put) => self.check_write(Scope::One(&put.key), put.want_previous),
             EtcdOpKind::Delete(EtcdDelete { span, want_previous }) => {
-                self.check(Permission::Write, span.into())?;
-                if *want_previous { self.check(Permission::Read, span.into()) } else { Ok(()) }
+                self.check_write(span.into(), *want_previous)
             }
-            EtcdOpKind::Choose(choice) => {
-                choice.comparisons.iter().try_for_each(|it| self.check(Permission::Read, (&it.span).into()))
-            }
+            // `authorize_etcd_txn` visits the operations of both branches.
+            EtcdOpKind::Choose(Conditional { comparisons, .. }) => comparisons
+                .iter()
+                .try_for_each(|comparison| self.check(Permission::Read, (&comparison.span).into())),
         }
     }
 
@@ -603,6 +637,7 @@ impl Rights {
             };
             self.check(can, Scope::One(&condition.subject))?;
         }
+
         for op in txn.then.iter().chain(&txn.otherwise) {
             match &op.kind {
                 None => {}
@@ -614,6 +649,7 @@ impl Rights {
                 }
             }
         }
+
         Ok(())
     }
 }
