@@ -48,6 +48,7 @@ impl Image {
     fn put(&mut self, key: Bytes, value: Option<Bytes>) {
         let Some((_, leaf)) = self.leaves.range_mut::<[u8], _>(up_to(&key)).next_back() else { return };
         let leaf = Arc::make_mut(leaf);
+
         let key_bytes = key.len() as u64;
         let before = match value {
             Some(value) => {
@@ -57,6 +58,7 @@ impl Image {
             None => leaf.remove(&key),
         };
         self.bytes -= before.map_or(0, |before| key_bytes + before.len() as u64);
+
         if leaf.len() > LEAF_ROWS_MAX
             && let Some(middle) = leaf.keys().nth(LEAF_ROWS_MAX / 2).cloned()
         {
@@ -67,7 +69,7 @@ impl Image {
 
     /// Removes the leaves that no longer contain any rows.
     fn trim(&mut self) {
-        self.leaves.retain(|name, leaf| name.is_empty() || !leaf.is_empty());
+        self.leaves.retain(|separator, leaf| separator.is_empty() || !leaf.is_empty());
     }
 
     /// Returns the first row within these bounds. The start must not be after the end.
@@ -76,10 +78,12 @@ impl Image {
             Bound::Included(key) | Bound::Excluded(key) => key.as_ref(),
             Bound::Unbounded => &[],
         };
-        let (name, _) = self.leaves.range::<[u8], _>(up_to(from)).next_back()?;
+        let (separator, _) = self.leaves.range::<[u8], _>(up_to(from)).next_back()?;
+
         let bounds = (start.as_ref(), end.as_ref());
-        let mut leaves = self.leaves.range::<Bytes, _>(name..).map(|(_, leaf)| leaf);
-        leaves.find_map(|leaf| leaf.range::<Bytes, _>(bounds).next()).map(|(k, v)| (k.clone(), v.clone()))
+        let mut leaves = self.leaves.range::<Bytes, _>(separator..).map(|(_, leaf)| leaf);
+        let (key, value) = leaves.find_map(|leaf| leaf.range::<Bytes, _>(bounds).next())?;
+        Some((key.clone(), value.clone()))
     }
 
     /// Returns the last row within these bounds. The start must not be after the end.
@@ -89,6 +93,7 @@ impl Image {
             Bound::Included(key) | Bound::Excluded(key) => Bound::Included(key),
             Bound::Unbounded => Bound::Unbounded,
         };
+
         let leaves = self.leaves.range::<Bytes, _>((Bound::Unbounded, upper)).rev().map(|(_, leaf)| leaf);
         for leaf in leaves {
             if let Some((key, value)) = leaf.range::<Bytes, _>(bounds).next_back() {
@@ -236,6 +241,7 @@ impl MemoryRows {
 }
 
 impl Images {
+    /// Counts a writing call, and fails if [`MemoryRows::fail_after`] has run out of successful ones.
     fn charge(&mut self, call: &'static str) -> Result<(), RowStoreError> {
         match &mut self.calls_before_failure {
             None => Ok(()),
@@ -264,7 +270,8 @@ impl Images {
 impl RowStore for MemoryRows {
     fn snapshot(&self) -> Arc<dyn RowSnapshot> {
         let images = self.lock();
-        let (image, files) = (images.visible.clone(), images.files.clone());
+        let image = images.visible.clone();
+        let files = images.files.clone();
         Arc::new(MemorySnapshot { image, files, rot: images.rot.clone(), row_store: self.clone() })
     }
 
@@ -275,9 +282,11 @@ impl RowStore for MemoryRows {
         if let Some(pair) = rows.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
             panic!("ingested rows are not in ascending order: {:?} before {:?}", pair[0].0, pair[1].0);
         }
+
         let mut images = self.lock();
         images.charge("ingest")?;
         images.check_space("ingest")?;
+
         let image = Arc::make_mut(&mut images.visible);
         for (key, value) in rows {
             image.put(key, value);
@@ -407,11 +416,13 @@ impl Iterator for MemoryScan {
         if self.is_empty() {
             return None;
         }
+
         let row = if self.backwards {
             self.image.last(&self.start, &self.end)?
         } else {
             self.image.first(&self.start, &self.end)?
         };
+
         if self.backwards {
             self.end = Bound::Excluded(row.0.clone());
         } else {
@@ -440,10 +451,13 @@ impl Replacement for MemoryReplacement {
     fn finish(self: Box<Self>) -> Result<(), RowStoreError> {
         let mut images = self.row_store.lock();
         images.charge("replace")?;
+
         let mut image = Image::default();
         for (key, value) in self.staged {
             image.put(key, Some(value));
         }
+
+        // The damaged rows are gone, but a volume that is unreadable stays so.
         images.rot = Arc::new(Rot { table: OnceLock::new(), ..images.rot.unnoticed() });
         images.visible = Arc::new(image);
         images.durable = images.visible.clone();

@@ -55,6 +55,8 @@ impl Catalog {
     pub(super) fn restore(&self, id: KeyspaceId, name: &str, like: KeyspaceId) -> lsm_tree::Result<()> {
         let prefix = key(OPTION, like);
         let mut ingestion = self.0.ingestion()?;
+
+        // Ingestion needs ascending keys, and the options sort before the name.
         for option in self.0.prefix(&prefix, SeqNo::MAX, None) {
             let (option_key, value) = option.into_inner()?;
             ingestion.write([&key(OPTION, id), &option_key[prefix.len()..]].concat(), value)?;

@@ -18,7 +18,7 @@ use lsm_tree::Table;
 
 use super::garbage::{Garbage, Precision};
 use super::generation::Generation;
-use super::planner::{Plan, Planner};
+use super::planner::{CompactionPlan, Planner};
 use super::tree::Tree;
 use super::version::{KeySpan, Run, max_key, min_key};
 use crate::error::{FailureKind, RowStoreError};
@@ -75,6 +75,7 @@ impl Compactor {
             garbage_bytes: AtomicU64::new(0),
             last_flush: Mutex::new(Instant::now()),
         });
+
         let worker = Worker {
             generation: Arc::clone(tree.current().generation()),
             backoff: None,
@@ -133,7 +134,8 @@ impl Drop for Compactor {
         self.shared.is_stopping.store(true, Ordering::Relaxed);
         self.wake();
         if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // Ignore the result: if the thread panicked, the panic hook has already reported it.
+            // If the thread panicked, the panic hook has already reported it.
+            let _ = thread.join();
         }
     }
 }
@@ -191,6 +193,7 @@ impl Worker {
             match self.round() {
                 Ok(true) => continue,
                 Ok(false) => {}
+                // The generation has recorded the damage, and rounds do nothing until it is repaired.
                 Err(error) if error.kind == FailureKind::Damage => {}
                 Err(error) if error.is_disk_full() => self.shared.lacks_space.store(true, Ordering::Relaxed),
                 Err(error) => {
@@ -209,11 +212,15 @@ impl Worker {
         if self.generation.damage().is_some() {
             return Ok(false);
         }
+
+        // When disk space is scarce, drop abandoned rows directly, because their tombstones would first take
+        // more.
         let is_disk_low = (self.free_bytes)()? < SCARCE_FREE_BYTES;
         if let Some(rows) = self.generation.swap_abandoned(None).filter(|_| is_disk_low) {
             self.drop_tables(&KeySpan::between(Bound::Included(&rows.start), Bound::Excluded(&rows.end)))?;
         }
 
+        // Compact level 0. Flushes wait if it has too many runs, so they must know whether space is lacking.
         let sections = self.sections();
         let mut outcomes = Vec::new();
         for &section in &sections {
@@ -221,6 +228,7 @@ impl Worker {
         }
         self.shared.lacks_space.store(outcomes.contains(&Outcome::NoSpace), Ordering::Relaxed);
 
+        // Move tables down from the levels that exceed their sizes.
         for &section in &sections {
             for _ in 0..MOVES_PER_TURN {
                 outcomes.push(self.compact(section, |planner| planner.oversized_level())?);
@@ -230,6 +238,7 @@ impl Worker {
             }
         }
 
+        // Rewrite the key ranges with the most garbage.
         let is_eager = (is_disk_low || self.is_near_quota()) && self.shared.time_since_flush() >= PAUSE;
         let percent = if is_eager { GARBAGE_PERCENT_SCARCE } else { GARBAGE_PERCENT };
         self.measure_garbage(Precision::Sampled)?;
@@ -237,11 +246,13 @@ impl Worker {
             outcomes.push(self.compact(section, |planner| planner.garbage(percent))?);
         }
 
+        // Remove the tombstones that scans keep skipping.
         let skipped = self.tree.current().files().skipped_tombstones.take_sample();
         if let Some(key) = skipped {
             outcomes.push(self.compact(key[0], |planner| planner.around(&key))?);
         }
 
+        // Sampling can miss garbage, so measure it exactly when there is nothing else to do.
         let has_compacted = outcomes.contains(&Outcome::Compacted);
         if !has_compacted && (is_eager || self.shared.time_since_flush() >= IDLE) {
             self.measure_garbage(Precision::Exact)?;
@@ -253,28 +264,31 @@ impl Worker {
     fn compact(
         &mut self,
         section: u8,
-        plan: impl Fn(&Planner<'_>) -> Plan,
+        plan: impl Fn(&Planner<'_>) -> CompactionPlan,
     ) -> Result<Outcome, RowStoreError> {
         self.tree.delete_obsolete_tables();
         let free = (self.free_bytes)()?;
         let space_bytes = free.saturating_sub(RESERVED_BYTES).max(free / 2);
+
         let section = KeySpan::section(section);
         let planned =
             plan(&Planner { version: &self.tree.current(), garbage: &self.garbage, section, space_bytes });
         let step = match planned {
-            Plan::Step(step) => step,
-            Plan::NoSpace => return Ok(Outcome::NoSpace),
-            Plan::Nothing => return Ok(Outcome::Nothing),
+            CompactionPlan::Step(step) => step,
+            CompactionPlan::NoSpace => return Ok(Outcome::NoSpace),
+            CompactionPlan::Nothing => return Ok(Outcome::Nothing),
         };
+
         let input_bytes = step.input_bytes();
         if self.backoff.is_some_and(|backoff| backoff.holds_back(input_bytes, space_bytes)) {
             return Ok(Outcome::NoSpace);
         }
-        match step
-            .run(&self.tree, space_bytes, &|| self.shared.is_stopping())
-            .map_err(self.generation.failed("compact"))
-        {
+
+        let is_cancelled = || self.shared.is_stopping();
+        let result = step.run(&self.tree, space_bytes, &is_cancelled);
+        match result.map_err(self.generation.failed("compact")) {
             Ok(()) => {
+                // The backoff ends once a step that is at least as large has succeeded.
                 self.backoff.take_if(|backoff| input_bytes >= backoff.input_bytes);
                 Ok(Outcome::Compacted)
             }
@@ -305,6 +319,7 @@ impl Worker {
     fn drop_tables(&self, span: &KeySpan) -> Result<(), RowStoreError> {
         let is_dropped = |table: &Arc<Table>| span.contains_table(table) && table.tombstone_count() == 0;
         let keep = |table: &Arc<Table>| if is_dropped(table) { Run::new() } else { vec![Arc::clone(table)] };
+
         self.tree
             .update(|current| {
                 let is_same = Arc::ptr_eq(current.generation(), &self.generation);

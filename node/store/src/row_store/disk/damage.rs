@@ -102,9 +102,11 @@ fn open_uncached(path: &Path) -> io::Result<File> {
 
 /// Returns the checksum of a whole file, as the manifest records it.
 pub(super) fn hash(mut file: File, after_read: &mut dyn FnMut(usize) -> io::Result<()>) -> io::Result<u128> {
+    // Direct I/O needs an aligned buffer.
     let mut buffer = vec![0; READ_BYTES + ALIGNMENT];
     let start = buffer.as_ptr().align_offset(ALIGNMENT);
     let buffer = &mut buffer[start..start + READ_BYTES];
+
     let mut hasher = Xxh3::new();
     let mut left = file.metadata()?.len();
     while left > 0 {

@@ -69,9 +69,12 @@ pub(super) fn open(directory: &Path) -> fjall::Result<LockedKeyspace> {
         database.persist(PersistMode::SyncAll)?;
         end_initialisation(directory, sync_directory)?;
     }
+
     // Without this file, fjall would try to create a database.
     let version = directory.join(VERSION_FILE);
     fs::metadata(&version).map_err(blame(&version))?;
+
+    // Find the current rows. If the pointer leads nowhere, their keyspace may have lost its name.
     quarantine_unnamed(directory)?;
     let mut found = read_pointer(directory)?;
     if let Some(number) = found.dangling_pointer
@@ -89,10 +92,12 @@ pub(super) fn open(directory: &Path) -> fjall::Result<LockedKeyspace> {
     for id in found.other_rows {
         quarantine(directory, id)?;
     }
+
     for id in ids_in(directory, QUARANTINE_PREFIX)? {
         sync_directory(&directory.join(KEYSPACES))?;
         fs::remove_dir_all(quarantine_path(directory, id))?;
     }
+
     Ok(LockedKeyspace { path: keyspace_path(directory, current), _lock: lock })
 }
 
@@ -117,15 +122,21 @@ pub(super) fn commit_rebuild(directory: &Path) -> io::Result<()> {
 /// The directory itself is not renamed, because it may be a mount point.
 fn finish_rebuild(directory: &Path) -> io::Result<()> {
     let [staged, complete, moving] = REBUILD_STAGES.map(|name| directory.join(name));
+
     if staged.try_exists()? {
         fs::remove_dir_all(staged)?;
     }
+
+    // Delete the damaged files. The rename records that they are gone, so that repeating this step cannot
+    // delete a file of the replacement.
     if complete.try_exists()? {
         sync_directory(directory)?;
         remove_all_but(directory, &complete)?;
         sync_directory(directory)?;
         fs::rename(complete, &moving)?;
     }
+
+    // Move the replacement's files into place.
     if moving.try_exists()? {
         sync_directory(directory)?;
         for entry in fs::read_dir(&moving)?.collect::<io::Result<Vec<_>>>()? {
@@ -163,21 +174,19 @@ fn read_pointer(directory: &Path) -> fjall::Result<Keyspaces> {
     let number = pointer.get(POINTER_KEY)?.map(|value| parse_pointer(&value)).transpose()?;
     let numbers: BTreeSet<u64> =
         database.list_keyspace_names().iter().filter_map(|name| rows_number(name)).collect();
+
     // A power failure can tear the journal block with the pointer to the current keyspace, leaving an older
     // number or none. Keyspace numbers only grow, and old rows are deleted only after the pointer has
     // changed, so the first existing keyspace from that number on holds the current rows.
     let current = numbers.range(number.unwrap_or(0)..).next().copied();
+
     let id = |number: u64| database.keyspace(&rows_name(number), keyspace_options).map(|rows| rows.id());
+    let others = numbers.iter().copied().filter(|&other| Some(other) != current);
     Ok(Keyspaces {
         pointer_id: pointer.id(),
         dangling_pointer: number.filter(|number| !numbers.contains(number)),
         current: current.map(id).transpose()?,
-        other_rows: numbers
-            .iter()
-            .copied()
-            .filter(|&other| Some(other) != current)
-            .map(id)
-            .collect::<Result<_, _>>()?,
+        other_rows: others.map(id).collect::<Result<_, _>>()?,
     })
 }
 
@@ -185,6 +194,7 @@ fn read_pointer(directory: &Path) -> fjall::Result<Keyspaces> {
 fn quarantine_unnamed(directory: &Path) -> fjall::Result<()> {
     let _lock = Lock::acquire(directory)?;
     let catalog = Catalog::open(&keyspace_path(directory, CATALOG_ID))?;
+
     for id in ids_in(&directory.join(KEYSPACES), "")?.into_iter().filter(|&id| id != CATALOG_ID) {
         let path = keyspace_path(directory, id);
         if catalog.is_named(id)? && path.join(POINTER_FILE).try_exists()? {
@@ -204,17 +214,21 @@ fn quarantine_unnamed(directory: &Path) -> fjall::Result<()> {
 fn restore_hidden(directory: &Path, number: u64, pointer_id: KeyspaceId) -> fjall::Result<bool> {
     let _lock = Lock::acquire(directory)?;
     let catalog = Catalog::open(&keyspace_path(directory, CATALOG_ID))?;
+
     let mut candidates = Vec::new();
     for id in ids_in(directory, QUARANTINE_PREFIX)? {
         let numbers: Vec<u64> = catalog.names_ever(id)?.iter().filter_map(|name| rows_number(name)).collect();
         // Only a keyspace whose ID was reused can lose its name in fjall's catalog.
         if numbers.len() > 1 && numbers.contains(&number) {
-            candidates.push((numbers.iter().all(|&other| other <= number), id));
+            let has_no_later_name = numbers.iter().all(|&other| other <= number);
+            candidates.push((has_no_later_name, id));
         }
     }
+
     // A keyspace ID that was also named `rows-N` with a higher N probably holds a later, unfinished snapshot.
     // Among the other candidates, the highest ID is the newest.
     let Some((_, id)) = candidates.into_iter().max() else { return Ok(false) };
+
     pointer::verify(&quarantine_path(directory, id))?;
     catalog.restore(id, &rows_name(number), pointer_id)?;
     fs::rename(quarantine_path(directory, id), keyspace_path(directory, id))?;
@@ -228,6 +242,7 @@ fn restore_hidden(directory: &Path, number: u64, pointer_id: KeyspaceId) -> fjal
 fn restore_named(directory: &Path) -> fjall::Result<()> {
     let _lock = Lock::acquire(directory)?;
     let catalog = Catalog::open(&keyspace_path(directory, CATALOG_ID))?;
+
     let mut restored = Vec::new();
     for id in ids_in(directory, QUARANTINE_PREFIX)? {
         let path = keyspace_path(directory, id);
@@ -236,6 +251,7 @@ fn restore_named(directory: &Path) -> fjall::Result<()> {
             restored.push(path.join(POINTER_FILE));
         }
     }
+
     for pointer in restored {
         fs::metadata(&pointer).map_err(blame(&pointer))?;
     }
@@ -260,6 +276,8 @@ fn begin_initialisation(directory: &Path) -> io::Result<bool> {
     if !entries.is_empty() && !entries.iter().any(|entry| entry.file_name() == INITIALISING_MARKER) {
         return Ok(false);
     }
+
+    // The marker must be durable before anything else is created, so that a crash leads here again.
     File::create(directory.join(INITIALISING_MARKER))?.sync_all()?;
     sync_directory(directory)?;
     remove_all_but(directory, &directory.join(INITIALISING_MARKER))?;
@@ -337,6 +355,7 @@ impl Lock {
             .write(true)
             .open(&path)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
+
         match file.try_lock() {
             Ok(()) => Ok(Self(file)),
             Err(TryLockError::Error(error)) => Err(error),

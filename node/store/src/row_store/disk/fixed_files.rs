@@ -36,10 +36,12 @@ impl FixedFiles {
     pub(super) fn read(directory: &Path, rows: &Path) -> lsm_tree::Result<FixedFiles> {
         let mut pending = keyspaces(directory).map_err(blame(&directory.join(KEYSPACES)))?;
         pending.retain(|keyspace| keyspace != rows);
+
         let is_fjalls = |path: &PathBuf| {
             path.ends_with("version") || path.ends_with("lock") || path.extension() == Some("jnl".as_ref())
         };
         pending.extend(list(directory).map_err(blame(directory))?.into_iter().filter(is_fjalls));
+
         let mut files = Vec::new();
         while let Some(path) = pending.pop() {
             if path.is_dir() {
@@ -72,22 +74,31 @@ impl FixedFiles {
         file.write_all(&content.before_padding)?;
         file.set_len(content.len_bytes)?;
         file.sync_all()?;
-        let parents = path.ancestors().skip(1).take_while(|parent| parent.starts_with(&self.directory));
-        parents.clone().take(1).try_for_each(fs::create_dir_all)?;
+
+        // The file's directories may be missing too, so create them, and sync each up to the row store's.
+        let mut parents = path.ancestors().skip(1).take_while(|parent| parent.starts_with(&self.directory));
+        if let Some(parent) = parents.clone().next() {
+            fs::create_dir_all(parent)?;
+        }
         fs::rename(draft, path)?;
-        parents.into_iter().try_for_each(sync_directory)
+        parents.try_for_each(sync_directory)
     }
 }
 
 impl Content {
     fn read(path: &Path) -> io::Result<Content> {
-        let (mut file, mut buffer, zeros) = (File::open(path)?, vec![0; READ_BYTES], vec![0; READ_BYTES]);
+        let mut file = File::open(path)?;
+        let mut buffer = vec![0; READ_BYTES];
+        let zeros = vec![0; READ_BYTES];
+
         let mut content = Content { before_padding: Vec::new(), len_bytes: 0 };
         loop {
             let read = file.read(&mut buffer)?;
             if read == 0 {
                 return Ok(content);
             }
+
+            // Zeros are stored only once other bytes follow them.
             if buffer[..read] != zeros[..read] {
                 content.before_padding.resize(content.len_bytes as usize, 0);
                 content.before_padding.extend_from_slice(&buffer[..read]);

@@ -55,23 +55,22 @@ impl Garbage {
     ) -> lsm_tree::Result<()> {
         let live: HashSet<TableId> = version.tables().map(|table| table.id()).collect();
         self.tables.retain(|id, _| live.contains(id));
+
         let (last_level, upper) = version.runs().split_last().expect("a version has a last level");
         for (depth, run) in upper.iter().enumerate() {
             for table in run {
                 if self.tables.get(&table.id()).is_some_and(|known| known.precision >= precision) {
                     continue;
                 }
+
                 let chunks = if may_hide_much(table, last_level) {
-                    measure_table(
-                        table,
-                        &version.runs()[depth + 1..],
-                        version.level(LAST_LEVEL),
-                        precision,
-                        is_cancelled,
-                    )?
+                    let older = &version.runs()[depth + 1..];
+                    measure_table(table, older, version.level(LAST_LEVEL), precision, is_cancelled)?
                 } else {
                     Vec::new()
                 };
+
+                // A cancelled measurement may be incomplete, so it is not recorded.
                 if is_cancelled() {
                     return Ok(());
                 }
@@ -116,6 +115,7 @@ fn may_hide_much(table: &Table, last_level: &Run) -> bool {
     table.tombstone_count() > 0 || total_bytes(below) > 2 * row_bytes(table) * rows_below
 }
 
+/// Measures the garbage that a table causes in the `older` runs, in chunks of consecutive rows.
 fn measure_table(
     table: &Table,
     older: &[Run],
@@ -128,16 +128,23 @@ fn measure_table(
     let mut chunks: Vec<Chunk> = Vec::new();
     let mut rows_left = 0;
     let mut hidden_bytes = 0;
+
     for row in scan_table(table)? {
         let row = row?;
         let key = &row.key.user_key;
+
+        // A chunk must not span two tables of the last level, because their key ranges are compacted
+        // separately.
         while boundaries.next_if(|boundary| *boundary <= key).is_some() {
             rows_left = 0;
         }
+
+        // When sampling, the first row of a chunk stands for all of its rows.
         let overhead = row_bytes(table).min(key.len() as u64 + ROW_OVERHEAD_BYTES);
         if rows_left == 0 || precision == Precision::Exact {
             hidden_bytes = newest_row(older, key)?.map_or(0, |hidden| hidden.value.len() as u64 + overhead);
         }
+
         if rows_left == 0 {
             if is_cancelled() {
                 break;
@@ -146,6 +153,7 @@ fn measure_table(
             chunks.push(Chunk { first_key: Slice::from(&**key), bytes: 0 });
             rows_left = chunk_rows;
         }
+
         rows_left -= 1;
         let chunk = chunks.last_mut().expect("the first row starts a chunk");
         chunk.bytes += hidden_bytes + if row.is_tombstone() { overhead } else { 0 };

@@ -36,8 +36,10 @@ impl PendingManifest {
         let id = version.files().next_manifest_id();
         let manifest = encode(version)?;
         let pointer = pointer::encode(id, &manifest);
+
         let mut pending = Self { id, keyspace: version.files().keyspace().to_owned(), files: Vec::new() };
         for (path, content) in pending.paths().into_iter().zip([manifest, pointer]) {
+            // Register the file even if writing it fails, so that dropping `pending` removes it.
             let mut file = File::create(path)?;
             let written = file.write_all(&content);
             pending.files.push(file);
@@ -53,10 +55,13 @@ impl PendingManifest {
     pub(super) fn commit(mut self, on_visible: impl FnOnce()) -> io::Result<u64> {
         self.files.iter().try_for_each(File::sync_all)?;
         sync_directory(&self.keyspace)?;
+
+        // This is the commit point. From here on, dropping `self` must not remove the files.
         let [_, pointer] = self.paths();
         fs::rename(pointer, self.keyspace.join(POINTER_FILE))?;
         self.files.clear();
         on_visible();
+
         sync_directory(&self.keyspace).map_err(io::Error::other)?;
         Ok(self.id)
     }
@@ -96,6 +101,7 @@ pub(super) fn verify_all(keyspace: &Path) -> lsm_tree::Result<()> {
         .ok_or(lsm_tree::Error::Unrecoverable)?
         .buf_reader(&path)?
         .read_to_end(&mut section)?;
+
     for (id, checksum) in decode_tables(&section).map_err(io::Error::other)? {
         verify_table(&keyspace.join(TABLES_FOLDER).join(id.to_string()), checksum, &mut |_| Ok(()))?;
     }
@@ -108,8 +114,10 @@ fn decode_tables(mut section: &[u8]) -> Result<Vec<(u64, u128)>, TryGetError> {
     for _level in 0..section.try_get_u8()? {
         for _run in 0..section.try_get_u8()? {
             for _table in 0..section.try_get_u32_le()? {
-                let (id, _checksum_type) = (section.try_get_u64_le()?, section.try_get_u8()?);
-                let (checksum, _seqno) = (section.try_get_u128_le()?, section.try_get_u64_le()?);
+                let id = section.try_get_u64_le()?;
+                let _checksum_type = section.try_get_u8()?;
+                let checksum = section.try_get_u128_le()?;
+                let _seqno = section.try_get_u64_le()?;
                 tables.push((id, checksum));
             }
         }
@@ -123,6 +131,7 @@ fn encode(version: &Version) -> io::Result<Vec<u8>> {
     for run in version.deeper() {
         encode_level(&mut tables, if run.is_empty() { &[] } else { std::slice::from_ref(run) });
     }
+
     let none = 0u32.to_le_bytes();
     let sections: [(&str, &[u8]); 7] = [
         ("format_version", &[FORMAT_VERSION]),
@@ -133,6 +142,7 @@ fn encode(version: &Version) -> io::Result<Vec<u8>> {
         ("blob_files", &none),
         ("blob_gc_stats", &none),
     ];
+
     let mut archive = sfa::Writer::from_writer(Cursor::new(Vec::new()));
     for (name, content) in sections {
         archive.start(name)?;

@@ -104,6 +104,7 @@ impl DiskRows {
     fn open_with(directory: &Path, options: DiskOptions) -> Result<Self, RowStoreError> {
         let mut rows = Self::open(directory)?;
         rows.set_quota(options.quota_bytes.unwrap_or(u64::MAX));
+
         if let Some(interval) = options.scrub_interval {
             rows.tree.verify_suspect();
             let fixed = FixedFiles::read(directory, rows.tree.current().files().keyspace())
@@ -123,12 +124,11 @@ impl DiskRows {
     /// Verifies the checksums of all files, without a rate limit.
     pub fn verify(&self) -> Result<(), RowStoreError> {
         let version = self.tree.current();
-        let mut tables = version.tables();
-        tables
-            .try_for_each(|table| {
-                damage::verify_table(&table.path, table.checksum().into_u128(), &mut |_| Ok(()))
-            })
-            .map_err(failed("verify"))
+        for table in version.tables() {
+            let checksum = table.checksum().into_u128();
+            damage::verify_table(&table.path, checksum, &mut |_| Ok(())).map_err(failed("verify"))?;
+        }
+        Ok(())
     }
 
     /// Sets the row store's size limit in bytes. Near the limit, compaction reclaims space more eagerly.
@@ -139,6 +139,23 @@ impl DiskRows {
 
     fn level_0_runs(&self) -> usize {
         self.tree.current().level_0().len()
+    }
+
+    /// Waits until level 0 can take another run. Fails if compaction cannot make that happen.
+    fn wait_for_level_0(&self) -> Result<(), RowStoreError> {
+        while self.level_0_runs() >= LEVEL_0_RUNS_MAX {
+            self.compactor.check()?;
+            if let Some(damage) = self.tree.current().generation().damage() {
+                let message = damage.to_owned();
+                return Err(RowStoreError { call: "ingest", message, kind: FailureKind::Damage });
+            }
+            if self.compactor.lacks_space() {
+                let message = format!("the disk has no space to compact the last {LEVEL_0_RUNS_MAX} flushes");
+                return Err(RowStoreError { call: "ingest", message, kind: FailureKind::NoSpace });
+            }
+            std::thread::sleep(COMPACTION_POLL);
+        }
+        Ok(())
     }
 
     /// Returns whether level 0 has at least this many runs and the disk has no space to compact them.
@@ -153,24 +170,13 @@ impl RowStore for DiskRows {
     }
 
     fn ingest(&self, rows: &mut dyn Iterator<Item = Change>) -> Result<(), RowStoreError> {
-        while self.level_0_runs() >= LEVEL_0_RUNS_MAX {
-            self.compactor.check()?;
-            if let Some(damage) = self.tree.current().generation().damage() {
-                return Err(RowStoreError {
-                    call: "ingest",
-                    message: damage.to_owned(),
-                    kind: FailureKind::Damage,
-                });
-            }
-            if self.compactor.lacks_space() {
-                let message = format!("the disk has no space to compact the last {LEVEL_0_RUNS_MAX} flushes");
-                return Err(RowStoreError { call: "ingest", message, kind: FailureKind::NoSpace });
-            }
-            std::thread::sleep(COMPACTION_POLL);
-        }
+        self.wait_for_level_0()?;
+
         let generation = Arc::clone(self.tree.current().generation());
         self.tree.ingest(rows).map_err(generation.failed("ingest"))?;
         self.compactor.notify_flush();
+
+        // Backpressure: give compaction some time to catch up before the next flush.
         let deadline = Instant::now() + self.slowdown_max;
         while self.level_0_runs() >= LEVEL_0_RUNS_SLOW && Instant::now() < deadline {
             std::thread::sleep(COMPACTION_POLL);
@@ -281,6 +287,7 @@ impl DiskReplacement {
         for (key, value) in rows {
             writer.write(InternalValue::from_components(key, value, seqno, ValueType::Value))?;
         }
+
         let tables = self.image.tables().cloned().chain(writer.finish()?).collect();
         let image = self.image.with_only(tables);
         self.manifest = PendingManifest::write(&image)?;

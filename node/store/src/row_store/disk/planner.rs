@@ -30,7 +30,7 @@ const SMALL_DIVISOR: u64 = 4;
 const NEGLIGIBLE_DIVISOR: u64 = 256;
 
 /// The result of planning a compaction step.
-pub(super) enum Plan {
+pub(super) enum CompactionPlan {
     Step(Step),
     /// A compaction step is due, but the disk has no space for it.
     NoSpace,
@@ -48,19 +48,23 @@ pub(super) struct Planner<'a> {
 impl Planner<'_> {
     /// Plans to merge the level 0 tables of this section (the keys with the same first byte), if there are
     /// enough such tables.
-    pub(super) fn level_0(&self) -> Plan {
+    pub(super) fn level_0(&self) -> CompactionPlan {
         let tables: Vec<_> =
             self.version.level_0().iter().flat_map(|run| self.section.tables_in(run)).collect();
         if tables.len() < LEVEL_0_TABLES {
-            return Plan::Nothing;
+            return CompactionPlan::Nothing;
         }
+
+        // Merge into the deepest level whose size is in proportion to that of these tables.
         let reach = (LEVEL_0_RATIO * total_bytes(tables.iter().copied()))
             .clamp(self.small_bytes(), LEVEL_RATIO * self.table_bytes());
         let deepest = (1..=LAST_LEVEL).rfind(|&level| self.capacity(level) <= reach).unwrap_or(1);
+
         // If level 0 has too much data for one compaction step, start at the oldest table, so that newer
         // tables cannot starve it.
         let oldest = tables.last().expect("level 0 has tables");
         let from_oldest = self.within_section(KeySpan { start: min_key(oldest).clone(), end: None });
+
         // Shallower LSM levels are smaller, so on a nearly full disk level 0 is merged into one of them
         // instead.
         self.first_that_fits((1..=deepest).rev().map(|level| {
@@ -70,12 +74,13 @@ impl Planner<'_> {
     }
 
     /// Plans to move one table down from a level that exceeds its size.
-    pub(super) fn oversized_level(&self) -> Plan {
+    pub(super) fn oversized_level(&self) -> CompactionPlan {
         self.first_that_fits((1..LAST_LEVEL).rev().filter_map(|level| {
             let tables = self.section.tables_in(self.version.level(level));
             if total_bytes(tables) <= self.capacity(level) {
                 return None;
             }
+
             // Choose the table that causes the least rewriting per byte moved.
             let table = tables.iter().min_by_key(|table| {
                 let overlap = total_bytes(KeySpan::of(table).tables_in(self.version.level(level + 1)));
@@ -87,7 +92,7 @@ impl Planner<'_> {
 
     /// Plans to rewrite the key range with the most garbage, if the garbage is at least `percent` of what the
     /// compaction reads.
-    pub(super) fn garbage(&self, percent: u64) -> Plan {
+    pub(super) fn garbage(&self, percent: u64) -> CompactionPlan {
         let mut steps: Vec<(u64, Step)> = Vec::new();
         for span in self.spans_with_garbage(percent) {
             let step = self.step(span, 0, LAST_LEVEL);
@@ -97,12 +102,13 @@ impl Planner<'_> {
                 steps.push((reclaimed_percent, step));
             }
         }
+
         steps.sort_by_key(|(reclaimed_percent, _)| std::cmp::Reverse(*reclaimed_percent));
         self.first_that_fits(steps.into_iter().map(|(_, step)| step))
     }
 
     /// Plans a compaction step that removes the tombstones around a key.
-    pub(super) fn around(&self, key: &Slice) -> Plan {
+    pub(super) fn around(&self, key: &Slice) -> CompactionPlan {
         let span = self.last_level_spans().into_iter().find(|span| span.contains(key));
         let step = span.map(|span| self.step(span, 0, LAST_LEVEL));
         self.first_that_fits(step.into_iter().filter(|step| step.input_bytes() > 0))
@@ -126,6 +132,7 @@ impl Planner<'_> {
     fn spans_with_garbage(&self, percent: u64) -> Vec<KeySpan> {
         let last_level = self.version.level(LAST_LEVEL);
         let mut spans: Vec<KeySpan> = Vec::new();
+
         for span in self.last_level_spans() {
             let tables = span.tables_in(last_level);
             let upper = self.version.runs().iter().flat_map(|run| span.tables_in(run));
@@ -134,6 +141,7 @@ impl Planner<'_> {
             if garbage == 0 || garbage * 100 < total_bytes(tables) * percent {
                 continue;
             }
+
             match spans.last_mut() {
                 Some(previous)
                     if previous.end.as_ref() == Some(&span.start)
@@ -153,6 +161,9 @@ impl Planner<'_> {
     /// runs of level 0.
     fn step(&self, mut span: KeySpan, first_level: usize, target_level: usize) -> Step {
         let levels = &self.version.deeper()[first_level.max(1) - 1..target_level];
+
+        // End the span before the first table that exceeds the budget in any level. A level's first table
+        // always stays.
         for run in levels {
             let tables = span.tables_in(run);
             let mut bytes = total_bytes(tables.first());
@@ -167,6 +178,8 @@ impl Planner<'_> {
 
         let (target, between) = levels.split_last().expect("the target level is below the first level");
         let mut upper: Vec<Run> = between.iter().map(|run| span.tables_in(run).to_vec()).collect();
+
+        // Take the runs of level 0 from the oldest on, because a row must not move below an older one.
         let level_0 = if first_level == 0 { self.version.level_0() } else { &[] };
         let mut level_0_bytes = 0;
         for tables in level_0.iter().rev().map(|run| span.tables_in(run)) {
@@ -176,19 +189,22 @@ impl Planner<'_> {
             level_0_bytes += total_bytes(tables);
             upper.insert(0, tables.to_vec());
         }
+
         upper.retain(|run| !run.is_empty());
         Step { target: span.tables_in(target).to_vec(), span, upper, target_level }
     }
 
-    fn first_that_fits(&self, steps: impl Iterator<Item = Step>) -> Plan {
-        let mut plan = Plan::Nothing;
+    /// Chooses the first of `steps` for whose output the disk has space.
+    fn first_that_fits(&self, steps: impl Iterator<Item = Step>) -> CompactionPlan {
+        let mut plan = CompactionPlan::Nothing;
         for step in steps {
             let needed = step.input_bytes().saturating_sub(self.reclaimed_by(&step));
             if needed + self.table_bytes() / NEGLIGIBLE_DIVISOR <= self.space_bytes {
                 let has_spare_space = needed + 2 * self.small_bytes() <= self.space_bytes;
-                return Plan::Step(if has_spare_space { self.with_small_neighbours(step) } else { step });
+                let step = if has_spare_space { self.with_small_neighbours(step) } else { step };
+                return CompactionPlan::Step(step);
             }
-            plan = Plan::NoSpace;
+            plan = CompactionPlan::NoSpace;
         }
         plan
     }
@@ -202,6 +218,7 @@ impl Planner<'_> {
                 table.metadata.file_size < self.small_bytes() && self.section.contains(max_key(table))
             })
         };
+
         let mut indexes = step.span.indexes_in(level);
         if indexes.start > 0 && is_small(indexes.start - 1) {
             indexes.start -= 1;

@@ -27,13 +27,11 @@ pub(super) fn verify(keyspace: &Path) -> lsm_tree::Result<PathBuf> {
     let pointer = fs::read(&path).map_err(blame(&path))?;
     let (id, checksum) =
         parse_pointer(&pointer).ok_or_else(|| Damage::error(&path, pointer.escape_ascii()))?;
+
     let manifest = manifest_path(keyspace, id);
     if xxh3_128(&fs::read(&manifest).map_err(blame(&manifest))?) != checksum {
-        return Err(Damage::error(
-            &manifest,
-            format!("it does not match the checksum in {}", path.display()),
-        )
-        .into());
+        let problem = format!("it does not match the checksum in {}", path.display());
+        return Err(Damage::error(&manifest, problem).into());
     }
     Ok(manifest)
 }

@@ -132,6 +132,8 @@ impl Replacement for Rebuild {
         let UnopenedRows { directory, options, rebuilt, .. } = self.target;
         self.staged.finish()?;
         directory::commit_rebuild(&directory).map_err(failed("replace"))?;
+
+        // Opening the row store moves the staged files into place.
         let is_first = rebuilt.set(DiskRows::open_with(&directory, options)?).is_ok();
         assert!(is_first, "{} was rebuilt twice", directory.display());
         Ok(())

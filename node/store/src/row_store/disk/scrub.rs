@@ -57,10 +57,12 @@ impl Worker {
         loop {
             let started = Instant::now();
             let generation = Arc::clone(self.tree.current().generation());
+
             let mut pause = self.interval / 2;
             if generation.damage().is_some() || self.pass().map_err(generation.failed("scrub")).is_err() {
                 pause = pause.min(RETRY_DELAY);
             }
+
             if self.sleep(pause.saturating_sub(started.elapsed())).is_err() {
                 return;
             }
@@ -79,9 +81,11 @@ impl Worker {
         let version = self.tree.current();
         let rate =
             (version.size_bytes() as f64 / (self.interval / 4).as_secs_f64()).max(BYTES_PER_SECOND_MIN);
+
         // A pass may take hours, so it must not keep replaced tables on disk.
         let tables: Vec<Weak<Table>> = version.tables().map(Arc::downgrade).collect();
         drop(version);
+
         let mut pace = |bytes: usize| self.sleep(Duration::from_secs_f64(bytes as f64 / rate));
         tables
             .iter()

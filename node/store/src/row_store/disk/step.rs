@@ -45,6 +45,8 @@ impl Step {
         is_cancelled: &dyn Fn() -> bool,
     ) -> lsm_tree::Result<()> {
         let files = Arc::clone(tree.current().files());
+
+        // All tables that this step writes share one budget of disk space.
         let mut space_bytes = space_bytes;
         let mut write = |rows: Rows<'_>| -> lsm_tree::Result<Run> {
             let mut writer = TableWriter::within(&files, space_bytes);
@@ -60,6 +62,8 @@ impl Step {
         };
 
         let merged = write(self.merged_rows())?;
+
+        // Each input table is replaced by its rows outside the span, if it is an upper table that has any.
         let mut remainders: HashMap<TableId, Run> =
             self.inputs().map(|table| (table.id(), Run::new())).collect();
         for table in self.upper.iter().flatten().filter(|table| !self.span.contains_table(table)) {

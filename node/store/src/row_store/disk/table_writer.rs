@@ -81,11 +81,14 @@ impl TableFiles {
     /// the file itself, which is still in the page cache.
     fn open_written(&self, path: &Path, written: Checksum) -> lsm_tree::Result<Table> {
         let checksum = Checksum::from_raw(hash(File::open(path)?, &mut |_| Ok(()))?);
-        let (cache, descriptors) = (Arc::clone(&self.cache), self.descriptors.clone());
+        let cache = Arc::clone(&self.cache);
+        let descriptors = self.descriptors.clone();
+
         // The table's filters and indexes are not pinned in memory, so that memory use does not grow with the
         // data.
         let table =
             Table::recover(path.to_owned(), checksum, 0, self.tree_id, cache, descriptors, false, false)?;
+
         if checksum != written {
             // The checksums of the blocks tell a short write from corruption.
             table.scan()?.try_for_each(|row| row.map(drop))?;
@@ -138,6 +141,7 @@ impl<'a> TableWriter<'a> {
                 self.cut()?;
             }
         }
+
         let table = match &mut self.open {
             Some(table) => table,
             none => none.insert(OpenTable::create(self.files)?),
@@ -146,6 +150,7 @@ impl<'a> TableWriter<'a> {
         table.writer.write(row)?;
         table.row_bytes += bytes;
         table.unsynced_bytes += bytes;
+
         if table.unsynced_bytes >= SYNC_BYTES {
             if table.file.metadata()?.len() > self.space_bytes {
                 return Err(io::Error::from(ErrorKind::StorageFull).into());
@@ -160,8 +165,11 @@ impl<'a> TableWriter<'a> {
         let Some(OpenTable { writer, mut path, .. }) = self.open.take() else { return Ok(()) };
         let (_, written) = writer.finish()?.expect("a table is created for its first row");
         let table = self.files.open_written(&path.path, written).map_err(blame(&path.path))?;
+
+        // The table takes over the removal of its file, until a manifest that lists it is committed.
         table.is_deleted.store(true, Ordering::Release);
         path.is_kept = true;
+
         self.space_bytes = self.space_bytes.saturating_sub(table.metadata.file_size);
         self.finished.push(Arc::new(table));
         Ok(())
@@ -178,6 +186,7 @@ impl OpenTable {
         let id = files.next_table_id.fetch_add(1, Ordering::Relaxed);
         let path = files.tables_directory().join(id.to_string());
         let path = RemoveOnDrop { path, is_kept: false };
+
         let writer = lsm_tree::table::Writer::new(path.path.clone(), id, 0)
             .map_err(blame(&path.path))?
             .use_data_block_size(BLOCK_BYTES)

@@ -61,8 +61,13 @@ impl Tree {
             Ok(tree) => return Ok(tree),
         };
         let error = blame(directory)(error);
-        if matches!(&error, lsm_tree::Error::Io(error) if Damage::of(error).is_some_and(|it| it.path == directory))
-        {
+
+        // If only the directory is blamed, verify all keyspaces to find the damaged file.
+        let blames_directory = match &error {
+            lsm_tree::Error::Io(error) => Damage::of(error).is_some_and(|damage| damage.path == directory),
+            _ => false,
+        };
+        if blames_directory {
             for keyspace in directory::keyspaces(directory).map_err(blame(directory))? {
                 manifest::verify_all(&keyspace).map_err(blame(&keyspace))?;
             }
@@ -72,6 +77,7 @@ impl Tree {
 
     fn load(directory: &Path, table_bytes: u64) -> fjall::Result<Self> {
         let keyspace = directory::open(directory)?;
+
         // Opening the tree also removes the tables and manifests that an interrupted change left behind.
         let opened =
             lsm_tree::Config::new(&keyspace.path, SequenceNumberCounter::default(), Default::default())
@@ -81,6 +87,7 @@ impl Tree {
                 .index_block_pinning_policy(PinningPolicy::all(false))
                 .open()?;
         let stored = opened.current_version();
+
         // This build allows several sorted runs only in level 0. If a deeper level has several, it becomes
         // part of level 0, along with all levels above it.
         let stacked = (1..=LAST_LEVEL).rfind(|&level| stored.level(level).is_some_and(|runs| runs.len() > 1));
@@ -89,6 +96,7 @@ impl Tree {
             .map(|level| -> Run { level.iter().flat_map(|run| run.iter()).cloned().map(Arc::new).collect() });
         let level_0: Run = levels.by_ref().take(stacked.unwrap_or(0) + 1).flatten().collect();
         let deeper = std::iter::repeat_n(Run::new(), stacked.unwrap_or(0)).chain(levels).collect();
+
         let generation = Arc::new(Generation::new(&keyspace.path));
         let files = Arc::new(TableFiles::new(keyspace, &opened, table_bytes));
         Ok(Self {
@@ -138,8 +146,11 @@ impl Tree {
                 std::fs::read_dir(&tables).map_err(blame(&tables))?;
             }
         }
+
         // A descriptor that was opened before a volume was mounted again would keep failing.
         version.tables().for_each(|table| version.files().close(table));
+
+        // Hold the writers' lock, so that this cannot overwrite a version that is committed meanwhile.
         let _committed = self.lock();
         self.current.store(Arc::new(self.current().without_damage()));
         version.generation().clear_suspect();
@@ -161,6 +172,7 @@ impl Tree {
         let before = self.current();
         let seqno = self.next_seqno();
         let mut writer = TableWriter::new(before.files());
+
         let mut section = None;
         let mut append_after = None;
         for (key, value) in rows {
@@ -168,6 +180,9 @@ impl Tree {
             if section.replace(key[0]) != Some(key[0]) {
                 append_after = last_key(&before, key[0]);
             }
+
+            // Start a new table at the first key beyond the section's end, so that it overlaps no existing
+            // one.
             if append_after.take_if(|last| key > **last).is_some() {
                 writer.cut()?;
             }
@@ -176,6 +191,9 @@ impl Tree {
                 None => InternalValue::new_tombstone(key, seqno),
             })?;
         }
+
+        // The tables beyond their section's end go to the last level, unless they are small or have
+        // tombstones.
         let (appended, level_0): (Run, Run) = writer.finish()?.into_iter().partition(|table| {
             let first = min_key(table);
             last_key(&before, first[0]).is_none_or(|last| first > last)
@@ -205,7 +223,8 @@ impl Tree {
     pub(super) fn delete_obsolete_tables(&self) {
         let unread: Run =
             self.lock().obsolete.extract_if(.., |table| Arc::strong_count(table) == 1).collect();
-        drop(unread); // Drop the obsolete tables outside the lock, because deleting their files is slow.
+        // Drop the obsolete tables outside the lock, because deleting their files is slow.
+        drop(unread);
     }
 
     fn commit(
@@ -214,11 +233,15 @@ impl Tree {
         next: Version,
         manifest: PendingManifest,
     ) -> lsm_tree::Result<()> {
+        // Once a restart may find the new manifest, its tables must stay on disk, even if the commit then
+        // fails.
         let manifest_id = manifest.commit(|| {
             for table in next.tables() {
                 table.is_deleted.store(false, Ordering::Release);
             }
         })?;
+
+        // Publish the version, and retire the tables and the manifest that it replaces.
         let next = Arc::new(next);
         let previous = self.current.swap(Arc::clone(&next));
         let kept: HashSet<_> = next.tables().map(|table| table.id()).collect();

@@ -58,11 +58,13 @@ impl Version {
             let at = runs[depth].partition_point(|other| min_key(other) < min_key(&table));
             runs[depth].insert(at, table);
         }
+
         assert_eq!(deeper.len(), LAST_LEVEL);
         for run in &mut deeper {
             run.sort_by(|a, b| min_key(a).cmp(min_key(b)));
             assert!(run.is_sorted_by(|a, b| max_key(a) < min_key(b)), "the tables of a level overlap");
         }
+
         runs.append(&mut deeper);
         Self { runs, generation, files }
     }
@@ -148,10 +150,13 @@ impl Version {
     ) -> impl DoubleEndedIterator<Item = lsm_tree::Result<InternalValue>> + Send + use<> {
         let bounds = (start.map(Slice::from), end.map(Slice::from));
         let span = KeySpan::between(start, end);
+
+        // Each reader holds this version, so that its tables stay on disk for as long as the scan lasts.
         let readers = self.runs.iter().enumerate().filter_map(|(run, tables)| {
             let indexes = span.indexes_in(tables);
             (!indexes.is_empty()).then(|| {
-                let (version, bounds) = (Arc::clone(self), bounds.clone());
+                let version = Arc::clone(self);
+                let bounds = bounds.clone();
                 indexes.flat_map(move |table| {
                     let table = &version.runs[run][table];
                     let path = Arc::clone(&table.path);
@@ -159,6 +164,8 @@ impl Version {
                 })
             })
         });
+
+        // Keep the newest row of each key, and report the tombstones that the scan has to skip.
         let files = Arc::clone(&self.files);
         MvccStream::new(Merger::new(readers.collect())).filter(move |row| match row {
             Ok(row) if row.is_tombstone() => {
