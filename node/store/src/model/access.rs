@@ -8,8 +8,8 @@ use super::Model;
 use super::batch::ModelLockRequest;
 use crate::access::{ADMIN, ANONYMOUS, end_of_prefix};
 use crate::command::{
-    AccessChanged, Caller, Command, CommandResult, EtcdOpKind, Forbidden, Operation, Permission, Role, Rule,
-    Span, TxnOpKind, TxnTest, User,
+    AccessChanged, Caller, Command, CommandResult, EtcdOpKind, Forbidden, Operation, Permission, PutRole,
+    PutUser, RevokeTokens, Role, Rule, Span, TxnOpKind, TxnTest, User,
 };
 use crate::level::EFFECTS_LEVEL;
 
@@ -40,6 +40,9 @@ impl Model {
     /// Returns the first permission that the caller of a command lacks.
     pub(super) fn missing_permission(&self, command: &Command) -> Option<Forbidden> {
         let operation = command.operation.as_ref()?;
+
+        // A command needs no check if nothing has changed since it was authorized, or if it is the cluster's
+        // own.
         let mut name = ANONYMOUS;
         if let Some(caller) = &command.caller {
             if caller.judged_at == self.access {
@@ -55,12 +58,15 @@ impl Model {
         ) {
             return None;
         }
+
+        // From `EFFECTS_LEVEL`, `lock` can replace the `write` that `needs` asks for.
         if matches!(operation, Operation::GrantLease(_))
             && self.checks_effects()
             && self.may(name, Permission::Lock, &None)
         {
             return None;
         }
+
         let (can, range) = needs(operation).into_iter().find(|(can, range)| !self.may(name, *can, range))?;
         let (start, end) = range.unwrap_or_default();
         Some(Forbidden { can: can as i32, start, end })
@@ -90,6 +96,9 @@ impl Model {
     pub(super) fn missing_for_effects(&self, command: &Command) -> Option<Forbidden> {
         let caller_name = command.caller.as_ref().map_or("", |caller| &caller.name);
         let name = command.caller.as_ref().map_or(ANONYMOUS, |caller| self.authenticated(caller));
+
+        // Ending a lease needs `write` on its keys, and `lock` on its locks unless the lease is the caller's
+        // own.
         let keys_of = |lease: u64| {
             let attached = self.leases.get(&lease).into_iter().flat_map(|lease| &lease.keys);
             attached
@@ -105,6 +114,7 @@ impl Model {
             }
             locks.into_values()
         };
+
         let needs: Vec<(Permission, &Bytes)> =
             match command.operation.as_ref().filter(|_| self.checks_effects())? {
                 Operation::RevokeLease(revoke) => {
@@ -126,6 +136,8 @@ impl Model {
                 }
                 _ => return None,
             };
+
+        // The error names the key or lock only if the caller may read it.
         let (can, key) = needs.into_iter().find(|(can, key)| !self.may_access_key(name, *can, key))?;
         if !self.may_access_key(name, Permission::Read, key) {
             return Some(Forbidden::undisclosed(can));
@@ -159,6 +171,7 @@ impl Model {
             *id == request.token_id || (request.token_id.is_empty() && token.added_at < index)
         });
         let has_token = has_token || self.is_password(&request.token_id, &request.owner);
+
         let needs_no_token =
             matches!(&request.owner[..], "root" | "local") || request.owner.starts_with("kubernetes:");
         let principal = if has_token || needs_no_token { &request.owner } else { ANONYMOUS };
@@ -175,25 +188,7 @@ impl Model {
                 some(Permission::Read) || some(Permission::Write) || some(Permission::Lock)
             }
             (_, None) => some(can),
-            (_, Some((start, end))) => {
-                let rules = self.rules(name, can);
-                let mut at = start.clone();
-                loop {
-                    let end_from_here = |rule: &&Rule| match rule.prefix.as_bytes() {
-                        key if rule.exact => (at == key).then(|| Some([key, b"\0"].concat().into())),
-                        prefix => at.starts_with(prefix).then(|| end_of_prefix(prefix)),
-                    };
-                    let ends: Vec<Option<Bytes>> = rules.iter().filter_map(end_from_here).collect();
-                    if ends.contains(&None) {
-                        return true;
-                    }
-                    match (ends.into_iter().flatten().max(), end) {
-                        (None, _) => return false,
-                        (Some(reached), Some(end)) if reached >= *end => return true,
-                        (Some(reached), _) => at = reached,
-                    }
-                }
-            }
+            (_, Some((start, end))) => covers(&self.rules(name, can), start, end.as_ref()),
         }
     }
 
@@ -206,63 +201,98 @@ impl Model {
         if expected.is_some_and(|index| index != self.access) {
             return CommandResult::PreconditionFailed(Default::default());
         }
+
         self.access = index;
         let existed = match operation {
-            Operation::PutRole(put) => {
-                let role = match (&put.name[..], put.role.clone()) {
-                    (ANONYMOUS, None) => Some(Role::default()),
-                    (ADMIN, role) => Some(Role {
-                        members: role.unwrap_or_default().members,
-                        ..built_in_roles()[ADMIN].clone()
-                    }),
-                    (_, role) => role,
-                };
-                let before = self.roles.remove(&put.name);
-                self.roles.extend(role.map(|role| (put.name.clone(), role)));
-                u64::from(before.is_some())
-            }
+            Operation::PutRole(put) => u64::from(self.put_role(put)),
             Operation::AddToken(add) => {
                 let ends_ms = if add.ttl_ms == 0 { 0 } else { self.time_ms + add.ttl_ms };
                 let added_at = if self.checks_effects() { index } else { 0 };
                 self.tokens.insert(add.id.clone(), ModelToken { name: add.name.clone(), ends_ms, added_at });
                 0
             }
-            Operation::RevokeTokens(revoke) => {
-                let before = self.tokens.clone();
-                self.tokens.retain(|id, token| match &revoke.id[..] {
-                    "" => token.name != revoke.name,
-                    revoked => id != revoked,
-                });
-                for (id, revoked) in &before {
-                    let has_token = || {
-                        self.users.contains_key(&revoked.name)
-                            || self.tokens.values().any(|token| self.is_valid(token, &revoked.name))
-                    };
-                    if self.checks_effects() && !self.tokens.contains_key(id) && !has_token() {
-                        self.sessions.retain(|_, session| session.owner != revoked.name);
-                    }
-                }
-                (before.len() - self.tokens.len()) as u64
-            }
-            Operation::PutUser(put) => {
-                let before = self.users.remove(&put.name);
-                if let Some(user) = &put.user {
-                    self.users.insert(put.name.clone(), User { hash: user.hash.clone(), set_at: index });
-                } else {
-                    self.roles
-                        .values_mut()
-                        .for_each(|role| role.members.retain(|member| *member != put.name));
-                    self.tokens.retain(|_, token| token.name != put.name);
-                    self.sessions.retain(|_, session| session.owner != put.name);
-                }
-                u64::from(before.is_some())
-            }
+            Operation::RevokeTokens(revoke) => self.revoke_tokens(revoke),
+            Operation::PutUser(put) => u64::from(self.put_user(index, put)),
             other => panic!("{other:?} changes no role, token or user"),
         };
         CommandResult::AccessChanged(AccessChanged { existed })
     }
+
+    /// Sets or removes a role, and returns whether it existed. A built-in role is only reset.
+    fn put_role(&mut self, put: &PutRole) -> bool {
+        let role = match (&put.name[..], put.role.clone()) {
+            (ANONYMOUS, None) => Some(Role::default()),
+            (ADMIN, role) => {
+                Some(Role { members: role.unwrap_or_default().members, ..built_in_roles()[ADMIN].clone() })
+            }
+            (_, role) => role,
+        };
+
+        let before = self.roles.remove(&put.name);
+        self.roles.extend(role.map(|role| (put.name.clone(), role)));
+        before.is_some()
+    }
+
+    /// Revokes tokens, and returns their number.
+    fn revoke_tokens(&mut self, revoke: &RevokeTokens) -> u64 {
+        let before = self.tokens.clone();
+        self.tokens.retain(|id, token| match &revoke.id[..] {
+            "" => token.name != revoke.name,
+            revoked => id != revoked,
+        });
+
+        // A caller loses its sessions with its last valid token, unless it is a user.
+        for (id, revoked) in &before {
+            let has_token = || {
+                self.users.contains_key(&revoked.name)
+                    || self.tokens.values().any(|token| self.is_valid(token, &revoked.name))
+            };
+            if self.checks_effects() && !self.tokens.contains_key(id) && !has_token() {
+                self.sessions.retain(|_, session| session.owner != revoked.name);
+            }
+        }
+        (before.len() - self.tokens.len()) as u64
+    }
+
+    /// Sets a user, or removes it with its memberships, tokens and sessions. Returns whether it existed.
+    fn put_user(&mut self, index: u64, put: &PutUser) -> bool {
+        let before = self.users.remove(&put.name);
+        if let Some(user) = &put.user {
+            self.users.insert(put.name.clone(), User { hash: user.hash.clone(), set_at: index });
+        } else {
+            for role in self.roles.values_mut() {
+                role.members.retain(|member| *member != put.name);
+            }
+            self.tokens.retain(|_, token| token.name != put.name);
+            self.sessions.retain(|_, session| session.owner != put.name);
+        }
+        before.is_some()
+    }
 }
 
+/// Returns whether some rules together cover all keys from `start` up to `end`.
+fn covers(rules: &[&Rule], start: &Bytes, end: Option<&Bytes>) -> bool {
+    // Advance as far as a rule for the current key reaches, until there is no such rule or the range ends.
+    let mut at = start.clone();
+    loop {
+        let end_from_here = |rule: &&Rule| match rule.prefix.as_bytes() {
+            key if rule.exact => (at == key).then(|| Some([key, b"\0"].concat().into())),
+            prefix => at.starts_with(prefix).then(|| end_of_prefix(prefix)),
+        };
+        let ends: Vec<Option<Bytes>> = rules.iter().filter_map(end_from_here).collect();
+        if ends.contains(&None) {
+            return true;
+        }
+
+        match (ends.into_iter().flatten().max(), end) {
+            (None, _) => return false,
+            (Some(reached), Some(end)) if reached >= *end => return true,
+            (Some(reached), _) => at = reached,
+        }
+    }
+}
+
+/// Returns the permissions that an operation needs, in the order in which they are checked.
 fn needs(operation: &Operation) -> Vec<Need> {
     let one = |can, key: &Bytes| (can, Some((key.clone(), Some([key, &b"\0"[..]].concat().into()))));
     let write = |key: &Bytes, reads: bool| {
@@ -270,6 +300,7 @@ fn needs(operation: &Operation) -> Vec<Need> {
         needs.extend(reads.then(|| one(Permission::Read, key)));
         needs
     };
+
     match operation {
         Operation::Put(put) => write(&put.key, put.want_previous),
         Operation::Increment(increment) => write(&increment.key, true),
@@ -310,9 +341,9 @@ fn needs(operation: &Operation) -> Vec<Need> {
             let changes = bulk.changes.iter().flat_map(|change| write(&change.key, true));
             ranges.map(|range| (Permission::Read, Some(range))).chain(changes).collect()
         }
-        Operation::EtcdTxn(steps) => {
+        Operation::EtcdTxn(txn) => {
             let mut needs = Vec::new();
-            steps.each(&mut |step| needs.extend(step.kind.iter().flat_map(needs_of_step)));
+            txn.each(&mut |step| needs.extend(step.kind.iter().flat_map(needs_of_step)));
             needs
         }
         _ => vec![(Permission::Admin, Some((Bytes::new(), None)))],
@@ -332,12 +363,13 @@ fn needs_of_step(step: &EtcdOpKind) -> Vec<Need> {
         needs.extend(reads.then(|| span(Permission::Read, keys)));
         needs
     };
+
     match step {
         EtcdOpKind::Read(select) => vec![span(Permission::Read, &select.span)],
         EtcdOpKind::Put(put) => write(&Span::one(put.key.clone()), put.want_previous),
         EtcdOpKind::Delete(delete) => write(&delete.span, delete.want_previous),
         EtcdOpKind::Choose(choice) => {
-            choice.comparisons.iter().map(|it| span(Permission::Read, &it.span)).collect()
+            choice.comparisons.iter().map(|comparison| span(Permission::Read, &comparison.span)).collect()
         }
     }
 }

@@ -6,11 +6,12 @@ use bytes::Bytes;
 
 use super::Model;
 use crate::command::{
-    AcquireLock, CommandResult, Expired, LeaseActive, LeaseRevoked, LeasesKept, Limit, LimitReached,
-    LockBusy, LockQueued, LockReleased, NoLease, Operation, Permission, RangeDeleted, RejectReason, Reply,
-    TXN_RESULT_BYTES_MAX, Txn, TxnDone, TxnGot, TxnItem, TxnItems, TxnOpKind, TxnRejected, TxnResultKind,
-    TxnTest, Value,
+    AcquireLock, CommandResult, DeleteRange, Expired, GrantLease, LeaseActive, LeaseRevoked, LeasesKept,
+    Limit, LimitReached, LockBusy, LockQueued, LockReleased, NoLease, Operation, Permission, RangeDeleted,
+    RejectReason, ReleaseLock, Reply, RevokeLease, TXN_RESULT_BYTES_MAX, Txn, TxnCondition, TxnDone, TxnGot,
+    TxnItem, TxnItems, TxnOp, TxnOpKind, TxnRange, TxnRejected, TxnResultKind, TxnTest, Value,
 };
+use crate::level::{SHARES_LEVEL, UNOWNED_LEASES_LEVEL};
 use crate::store::txn::{results, value_matches};
 
 /// A lease.
@@ -66,70 +67,80 @@ impl Model {
             Operation::Txn(txn) => self.txn(txn, caller_name),
             Operation::Increment(increment) => self.increment(index, increment, caller_name),
             Operation::Bulk(bulk) => self.bulk(bulk),
-            Operation::EtcdTxn(steps) => self.steps(steps, caller_name),
-            Operation::DeleteRange(range) => {
-                let in_range = |key: &&Bytes| range.end.as_ref().is_none_or(|end| *key < end);
-                let keys: Vec<Bytes> = self
-                    .keys
-                    .range(range.start.clone()..)
-                    .map(|(key, _)| key)
-                    .take_while(in_range)
-                    .cloned()
-                    .collect();
-                let next = keys.get(range.limit as usize).cloned();
-                let writes = keys.into_iter().take(range.limit as usize).map(|key| (key, None)).collect();
-                let deleted = self.write(writes).len() as u64;
-                CommandResult::RangeDeleted(RangeDeleted { deleted, next, revision: self.revision })
-            }
-            Operation::GrantLease(grant) => {
-                let lease = if grant.number == 0 { index } else { grant.number };
-                if self.leases.contains_key(&lease) {
-                    return CommandResult::Rejection(RejectReason::LeaseExists.into());
-                }
-                match self.begin_lease(lease, grant.ttl_ms, false, caller_name) {
-                    Ok(()) => CommandResult::LeaseActive(LeaseActive { lease, ttl_ms: grant.ttl_ms }),
-                    Err(limit) => limit_reached(limit),
-                }
-            }
+            Operation::EtcdTxn(txn) => self.etcd_txn(txn, caller_name),
+            Operation::DeleteRange(range) => self.delete_range(range),
+            Operation::GrantLease(grant) => self.grant(index, grant, caller_name),
             Operation::KeepLease(keep) => self.renew(keep.lease, caller_name),
             Operation::KeepLeases(keep) => {
                 let reply =
                     |lease: &u64| Reply { result: Some(self.renew(*lease, caller_name)), replayed: false };
                 CommandResult::LeasesKept(LeasesKept { replies: keep.leases.iter().map(reply).collect() })
             }
-            Operation::RevokeLease(revoke) => {
-                if !self.is_active(revoke.lease) || !self.may_use(revoke.lease, caller_name) {
-                    return no_lease(revoke.lease, "");
-                }
-                let mut writes = BTreeMap::new();
-                self.end_lease(revoke.lease, &mut (revoke.keys_max as usize), &mut writes);
-                let deleted = self.write(writes).len() as u64;
-                CommandResult::LeaseRevoked(LeaseRevoked {
-                    lease: revoke.lease,
-                    deleted,
-                    revision: self.revision,
-                })
-            }
+            Operation::RevokeLease(revoke) => self.revoke(revoke, caller_name),
             Operation::Expire(expire) => self.expire(expire.limit as usize),
             Operation::AcquireLock(acquire) => self.acquire(index, acquire, caller_name),
-            Operation::ReleaseLock(release) => {
-                let queue = self.locks.get(&release.name);
-                let released = queue.is_some_and(|queue| queue.contains_key(&release.token));
-                let held = released && self.holder(&release.name) == Some(release.token);
-                let mut writes = BTreeMap::new();
-                if released {
-                    self.leave_queue(release.token, &mut writes);
-                }
-                self.write(writes);
-                CommandResult::LockReleased(LockReleased { released, held, revision: self.revision })
-            }
+            Operation::ReleaseLock(release) => self.release(release),
             other => panic!("{other:?} changes one thing"),
         }
     }
 
+    fn delete_range(&mut self, range: &DeleteRange) -> CommandResult {
+        let in_range = |key: &&Bytes| range.end.as_ref().is_none_or(|end| *key < end);
+        let from_start = self.keys.range(range.start.clone()..).map(|(key, _)| key);
+        let keys: Vec<Bytes> = from_start.take_while(in_range).cloned().collect();
+        let next = keys.get(range.limit as usize).cloned();
+
+        let writes = keys.into_iter().take(range.limit as usize).map(|key| (key, None)).collect();
+        let deleted = self.write(writes).len() as u64;
+        CommandResult::RangeDeleted(RangeDeleted { deleted, next, revision: self.revision })
+    }
+
+    fn grant(&mut self, index: u64, grant: &GrantLease, caller_name: &str) -> CommandResult {
+        let lease = if grant.number == 0 { index } else { grant.number };
+        if self.leases.contains_key(&lease) {
+            return CommandResult::Rejection(RejectReason::LeaseExists.into());
+        }
+
+        match self.begin_lease(lease, grant.ttl_ms, false, caller_name) {
+            Ok(()) => CommandResult::LeaseActive(LeaseActive { lease, ttl_ms: grant.ttl_ms }),
+            Err(limit) => limit_reached(limit),
+        }
+    }
+
+    fn revoke(&mut self, revoke: &RevokeLease, caller_name: &str) -> CommandResult {
+        let lease = revoke.lease;
+        if !self.is_active(lease) || !self.may_use(lease, caller_name) {
+            return no_lease(lease, "");
+        }
+
+        let mut writes = BTreeMap::new();
+        let mut key_budget = revoke.keys_max as usize;
+        self.end_lease(lease, &mut key_budget, &mut writes);
+        let deleted = self.write(writes).len() as u64;
+        CommandResult::LeaseRevoked(LeaseRevoked { lease, deleted, revision: self.revision })
+    }
+
+    fn release(&mut self, release: &ReleaseLock) -> CommandResult {
+        let queue = self.locks.get(&release.name);
+        let released = queue.is_some_and(|queue| queue.contains_key(&release.token));
+        let held = released && self.holder(&release.name) == Some(release.token);
+
+        let mut writes = BTreeMap::new();
+        if released {
+            self.leave_queue(release.token, &mut writes);
+        }
+        self.write(writes);
+        CommandResult::LockReleased(LockReleased { released, held, revision: self.revision })
+    }
+
     fn renew(&mut self, number: u64, caller_name: &str) -> CommandResult {
-        let (now_ms, is_owned) = (self.time_ms, self.may_use(number, caller_name));
-        let claims = self.feature_level < 7 || self.is_admin("") || !self.is_admin(caller_name);
+        let now_ms = self.time_ms;
+        let is_owned = self.may_use(number, caller_name);
+
+        // An administrator does not become the owner, unless everyone is an administrator.
+        let claims =
+            self.feature_level < UNOWNED_LEASES_LEVEL || self.is_admin("") || !self.is_admin(caller_name);
+
         match self.leases.get_mut(&number).filter(|lease| is_owned && !lease.ended) {
             Some(lease) => {
                 if lease.owner.is_empty() && claims {
@@ -143,20 +154,26 @@ impl Model {
     }
 
     fn expire(&mut self, limit: usize) -> CommandResult {
-        let total = if self.feature_level >= 7 { 4 * limit } else { limit };
+        let total = if self.feature_level >= SHARES_LEVEL { 4 * limit } else { limit };
+
         // The owner of each ended lease or wait, of each deleted key, and of each lease that still has keys.
-        let (mut ended, mut keys, mut unfinished) = (Vec::new(), Vec::new(), Vec::new());
+        let mut ended = Vec::new();
+        let mut keys = Vec::new();
+        let mut unfinished = Vec::new();
         let count = |all: &[String], owner: &String| all.iter().filter(|other| *other == owner).count();
+
         let mut writes = BTreeMap::new();
         while ended.len() < total {
             let may_go_on = |owner: &String| count(&ended, owner) < limit && !unfinished.contains(owner);
             let Some((is_wait, number, owner)) = self.first_due(may_go_on) else { break };
+
             let keys_max = (limit - count(&keys, &owner)).min(total - keys.len());
             let mut keys_left = keys_max;
             if is_wait {
                 self.leave_queue(number, &mut writes);
             }
             let is_complete = is_wait || self.end_lease(number, &mut keys_left, &mut writes);
+
             keys.extend(vec![owner.clone(); keys_max - keys_left]);
             if is_complete {
                 ended.push(owner);
@@ -166,6 +183,7 @@ impl Model {
                 break;
             }
         }
+
         let deleted = self.write(writes).len() as u64;
         self.count_for_quota();
         CommandResult::Expired(Expired { ended: ended.len() as u64, deleted, revision: self.revision })
@@ -230,8 +248,8 @@ impl Model {
 
     fn start_lease(&mut self, number: u64, ttl_ms: u64, of_key: bool, caller_name: &str) {
         let deadline_ms = self.time_ms + ttl_ms;
-        let (keys, owner) = (BTreeMap::new(), caller_name.to_owned());
-        let lease = ModelLease { ttl_ms, deadline_ms, of_key, ended: false, owner, keys };
+        let owner = caller_name.to_owned();
+        let lease = ModelLease { ttl_ms, deadline_ms, of_key, ended: false, owner, keys: BTreeMap::new() };
         self.leases.insert(number, lease);
     }
 
@@ -258,18 +276,20 @@ impl Model {
         let holder =
             self.leases.iter().find(|(_, lease)| lease.keys.contains_key(key)).map(|(number, _)| *number);
         if let Some(old) = holder.filter(|old| *old != lease) {
+            // A lease that was created for a key's TTL is removed with its last valid key.
             let cleared = self.cleared;
-            let of_old = self.leases.get_mut(&old).map(|old| {
+            let is_unused = self.leases.get_mut(&old).map(|old| {
                 let was_valid = old.keys.remove(key).is_some_and(|attached| attached > cleared);
                 was_valid
                     && old.of_key
                     && !old.ended
                     && old.keys.values().all(|attached| *attached <= cleared)
             });
-            if of_old == Some(true) && self.requests().all(|(_, request)| request.lease != old) {
+            if is_unused == Some(true) && self.requests().all(|(_, request)| request.lease != old) {
                 self.leases.remove(&old);
             }
         }
+
         if let Some(lease) = self.leases.get_mut(&lease) {
             lease.keys.insert(key.clone(), self.revision);
         }
@@ -279,7 +299,11 @@ impl Model {
     pub(super) fn write(&mut self, writes: BTreeMap<Bytes, Write>) -> Vec<Bytes> {
         let mut writes: Vec<(Bytes, Write)> =
             writes.into_iter().filter(|(key, new)| new.is_some() || self.keys.contains_key(key)).collect();
+
+        // Keys with a lease go first, so that a lease that gains one key is not removed when it loses
+        // another.
         writes.sort_by_key(|(_, new)| !matches!(new, Some((_, _, lease)) if *lease != 0));
+
         self.revision += u64::from(!writes.is_empty());
         let mut deleted = Vec::new();
         for (key, new) in writes {
@@ -306,6 +330,8 @@ impl Model {
         let selected: Vec<(Bytes, u64)> =
             lease.keys.iter().take(*key_budget).map(|(key, at)| (key.clone(), *at)).collect();
         *key_budget -= selected.len();
+
+        // A key that a clear has deleted only loses its attachment.
         for (key, attached) in selected {
             let is_reattached = matches!(writes.get(&key), Some(Some((_, _, next))) if *next != number);
             if attached > self.cleared && !is_reattached {
@@ -314,6 +340,7 @@ impl Model {
                 lease.keys.remove(&key);
             }
         }
+
         lease.ended = true;
         lease.deadline_ms = 0;
         if is_complete {
@@ -352,11 +379,16 @@ impl Model {
             lease if self.usable(lease, caller_name) => self.leases[&lease].ttl_ms,
             lease => return no_lease(lease, ""),
         };
+
         let queue = self.locks.get(&acquire.name);
         let ahead = queue.map_or(0, BTreeMap::len) as u64;
-        if let (0, Some(token)) = (acquire.wait_ms, self.holder(&acquire.name)) {
+        if acquire.wait_ms == 0
+            && let Some(token) = self.holder(&acquire.name)
+        {
             return CommandResult::LockBusy(LockBusy { token });
         }
+
+        // Check the caller's shares of the lock table, and the quotas of the holder key.
         let request_bytes = acquire.name.len() + acquire.key.len() + acquire.value.len();
         let sizes = self.locks.iter().flat_map(|(name, queue)| {
             queue
@@ -372,21 +404,21 @@ impl Model {
         if let Err(rejected) = self.check_lock(&acquire.key, &acquire.value, own_bytes + request_bytes) {
             return rejected;
         }
+
         let lease = if acquire.lease == 0 { index } else { acquire.lease };
-        let wait_until_ms = self.time_ms + acquire.wait_ms;
-        let (key, value) = (acquire.key.clone(), acquire.value.clone());
-        let owner = caller_name.to_owned();
+        // `Model::apply` fills in the token's ID.
         let request = ModelLockRequest {
             lease,
             ttl_ms,
-            wait_until_ms,
-            key,
-            value,
+            wait_until_ms: self.time_ms + acquire.wait_ms,
+            key: acquire.key.clone(),
+            value: acquire.value.clone(),
             held: false,
-            owner,
+            owner: caller_name.to_owned(),
             token_id: String::new(),
         };
         self.locks.entry(acquire.name.clone()).or_default().insert(index, request);
+
         let mut writes = BTreeMap::new();
         if ahead == 0 {
             self.hold(&acquire.name, index, &mut writes);
@@ -407,6 +439,7 @@ impl Model {
         }
     }
 
+    /// Removes a lock request. If it held the lock, cleans up after it and hands the lock over.
     fn leave_queue(&mut self, token: u64, writes: &mut BTreeMap<Bytes, Write>) {
         let found = self.locks.iter().find(|(_, queue)| queue.contains_key(&token));
         let Some(name) = found.map(|(name, _)| name.clone()) else { return };
@@ -418,6 +451,8 @@ impl Model {
         if !request.held {
             return;
         }
+
+        // Delete the holder key, unless it has been overwritten or deleted since.
         let owns_holder_key = match writes.get(&request.key) {
             Some(Some((_, _, lease))) => *lease == request.lease,
             Some(None) => false,
@@ -429,32 +464,46 @@ impl Model {
         if owns_holder_key && !request.key.is_empty() {
             writes.insert(request.key.clone(), None);
         }
+
         if request.lease == token && self.is_active(token) {
-            let (mut is_empty, is_deleted) = (false, matches!(writes.get(&request.key), Some(None)));
-            if let Some(lease) = self.leases.get_mut(&token) {
-                is_empty = lease.keys.keys().all(|key| *key == request.key);
-                lease.ended = true;
-                lease.deadline_ms = 0;
-                if is_empty && !is_deleted {
-                    lease.keys.remove(&request.key);
-                }
-            }
-            if is_empty {
-                self.leases.remove(&token);
-            }
-            self.leave_queues(token, writes);
+            self.end_own_lease(token, &request.key, writes);
         }
-        while let Some((next, request)) = self.locks.get(&name).and_then(|queue| queue.iter().next())
+        self.hand_over(&name, writes);
+    }
+
+    /// Ends the lease that was created for a lock request, and removes it if it has no key but the holder
+    /// key.
+    fn end_own_lease(&mut self, token: u64, holder_key: &Bytes, writes: &mut BTreeMap<Bytes, Write>) {
+        let is_deleted = matches!(writes.get(holder_key), Some(None));
+        let mut is_empty = false;
+        if let Some(lease) = self.leases.get_mut(&token) {
+            is_empty = lease.keys.keys().all(|key| key == holder_key);
+            lease.ended = true;
+            lease.deadline_ms = 0;
+            if is_empty && !is_deleted {
+                lease.keys.remove(holder_key);
+            }
+        }
+
+        if is_empty {
+            self.leases.remove(&token);
+        }
+        self.leave_queues(token, writes);
+    }
+
+    /// Grants a free lock to the first waiter that may hold it, and drops the waiters before that one.
+    fn hand_over(&mut self, name: &Bytes, writes: &mut BTreeMap<Bytes, Write>) {
+        while let Some((&next, request)) = self.locks.get(name).and_then(|queue| queue.iter().next())
             && !request.held
         {
-            let (next, may_hold) = (*next, self.may_hold(&name, *next, request));
-            if may_hold {
-                return self.hold(&name, next, writes);
+            if self.may_hold(name, next, request) {
+                return self.hold(name, next, writes);
             }
+
             let queue = self.locks.entry(name.clone()).or_default();
             queue.remove(&next);
             if queue.is_empty() {
-                self.locks.remove(&name);
+                self.locks.remove(name);
             }
         }
     }
@@ -463,47 +512,19 @@ impl Model {
         if let Err(rejected) = txn.check() {
             return CommandResult::TxnRejected(rejected);
         }
-        let holds = |condition: &crate::command::TxnCondition| match &condition.test {
+
+        let holds = |condition: &TxnCondition| match &condition.test {
             Some(TxnTest::Lock(token)) => self.holder(&condition.subject) == Some(*token),
             Some(test) => value_matches(test, self.keys.get(&condition.subject)),
             None => false,
         };
         let succeeded = txn.conditions.iter().all(holds);
         let (branch, ops) = if succeeded { ("then", &txn.then) } else { ("else", &txn.otherwise) };
-        let (mut bytes, mut reads) = (0, BTreeMap::new());
-        for (at, op) in ops.iter().enumerate() {
-            let read = match &op.kind {
-                Some(TxnOpKind::Get(key)) => {
-                    let value = self.keys.get(key).cloned();
-                    bytes += key.len() + value.as_ref().map_or(0, |value| value.value.len());
-                    TxnResultKind::Get(TxnGot { value })
-                }
-                Some(TxnOpKind::Range(range)) => {
-                    let key_budget = (TXN_RESULT_BYTES_MAX + 1).saturating_sub(bytes);
-                    let mut found = TxnItems::default();
-                    let mut size = 0;
-                    for (key, value) in self.keys.range(range.start.clone()..) {
-                        if range.end.as_ref().is_some_and(|end| key >= end) {
-                            break;
-                        }
-                        if found.items.len() == range.limit.clamp(1, 1000) as usize || size >= key_budget {
-                            found.more = true;
-                            break;
-                        }
-                        size += key.len() + value.value.len();
-                        found.items.push(TxnItem { key: key.clone(), value: Some(value.clone()) });
-                    }
-                    bytes += size;
-                    TxnResultKind::Range(found)
-                }
-                _ => continue,
-            };
-            if bytes > TXN_RESULT_BYTES_MAX {
-                let why = format!("the reads up to here give more than {TXN_RESULT_BYTES_MAX} bytes");
-                return CommandResult::TxnRejected(TxnRejected { path: format!("/{branch}/{at}"), why });
-            }
-            reads.insert(at, read);
-        }
+        let reads = match self.txn_reads(branch, ops) {
+            Ok(reads) => reads,
+            Err(rejected) => return CommandResult::TxnRejected(rejected),
+        };
+
         let mut writes: BTreeMap<Bytes, Write> = BTreeMap::new();
         for (at, op) in ops.iter().enumerate() {
             match &op.kind {
@@ -514,10 +535,13 @@ impl Model {
                     let new = (put.value.clone(), put.content_type.clone(), put.lease);
                     writes.insert(put.key.clone(), Some(new));
                 }
-                Some(TxnOpKind::Delete(key)) => drop(writes.insert(key.clone(), None)),
+                Some(TxnOpKind::Delete(key)) => {
+                    writes.insert(key.clone(), None);
+                }
                 _ => {}
             }
         }
+
         let leased = writes.values().flatten().filter(|(_, _, lease)| *lease != 0).count();
         if let Err(limit) = self.check_key_limit(leased, caller_name) {
             return limit_reached(limit);
@@ -525,9 +549,57 @@ impl Model {
         if let Err(rejected) = self.check_quotas(&writes) {
             return rejected;
         }
+
         let deleted = self.write(writes);
         let results = results(ops, reads, |key| deleted.contains(key));
         CommandResult::Txn(TxnDone { succeeded, revision: self.revision, results })
+    }
+
+    /// Returns the results of a branch's reads by position, or an error if they are too large.
+    fn txn_reads(&self, branch: &str, ops: &[TxnOp]) -> Result<BTreeMap<usize, TxnResultKind>, TxnRejected> {
+        let mut bytes = 0;
+        let mut reads = BTreeMap::new();
+        for (at, op) in ops.iter().enumerate() {
+            let read = match &op.kind {
+                Some(TxnOpKind::Get(key)) => {
+                    let value = self.keys.get(key).cloned();
+                    bytes += key.len() + value.as_ref().map_or(0, |value| value.value.len());
+                    TxnResultKind::Get(TxnGot { value })
+                }
+                Some(TxnOpKind::Range(range)) => {
+                    let bytes_max = (TXN_RESULT_BYTES_MAX + 1).saturating_sub(bytes);
+                    let (found, size) = self.read_range(range, bytes_max);
+                    bytes += size;
+                    TxnResultKind::Range(found)
+                }
+                _ => continue,
+            };
+
+            if bytes > TXN_RESULT_BYTES_MAX {
+                let why = format!("the reads up to here give more than {TXN_RESULT_BYTES_MAX} bytes");
+                return Err(TxnRejected { path: format!("/{branch}/{at}"), why });
+            }
+            reads.insert(at, read);
+        }
+        Ok(reads)
+    }
+
+    /// Reads a range until its limit or about `bytes_max` bytes. Returns the items and their size.
+    fn read_range(&self, range: &TxnRange, bytes_max: usize) -> (TxnItems, usize) {
+        let mut found = TxnItems::default();
+        let mut size = 0;
+        for (key, value) in self.keys.range(range.start.clone()..) {
+            if range.end.as_ref().is_some_and(|end| key >= end) {
+                break;
+            }
+            if found.items.len() == range.limit.clamp(1, 1000) as usize || size >= bytes_max {
+                found.more = true;
+                break;
+            }
+            size += key.len() + value.value.len();
+            found.items.push(TxnItem { key: key.clone(), value: Some(value.clone()) });
+        }
+        (found, size)
     }
 
     /// Returns the fencing tokens in a lock's queue, in order. The first one holds the lock.
@@ -560,6 +632,7 @@ impl Model {
             version: current.map_or(1, |value| value.version + 1),
             lease,
         };
+
         self.record_history(key, Some(value.clone()));
         self.keys.insert(key.clone(), value);
         self.attach(key, lease);

@@ -8,6 +8,7 @@ impl Model {
         if let Err(rejected) = bulk.check() {
             return CommandResult::TxnRejected(rejected);
         }
+
         let is_current =
             |change: &BulkChange| self.keys.get(&change.key).map_or(0, |now| now.revision) == change.revision;
         if !bulk.changes.iter().all(is_current)
@@ -15,17 +16,17 @@ impl Model {
         {
             return CommandResult::PreconditionFailed(PreconditionFailed::default());
         }
+
         let write = |change: &BulkChange| {
             let lease = self.keys.get(&change.key).filter(|_| change.keep_lease).map_or(0, |now| now.lease);
-            (
-                change.key.clone(),
-                change.value.clone().map(|value| (value, change.content_type.clone(), lease)),
-            )
+            let new = change.value.clone().map(|value| (value, change.content_type.clone(), lease));
+            (change.key.clone(), new)
         };
         let writes = bulk.changes.iter().map(write).collect();
         if let Err(rejected) = self.check_quotas(&writes) {
             return rejected;
         }
+
         self.write(writes);
         CommandResult::Put(PutDone { revision: self.revision, previous: None })
     }

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use super::Model;
 use super::batch::{Write, limit_reached, no_lease};
 use crate::command::{
-    CommandResult, ConditionalDone, EtcdDeleteDone, EtcdOp, EtcdOpKind, EtcdOpResult, EtcdOpResultKind,
-    EtcdPut, EtcdPutDone, EtcdTxn, EtcdTxnDone, RejectReason, Rejection, Select, Selected, Span,
-    TXN_RESULT_BYTES_MAX, TxnItem, Value,
+    CommandResult, ConditionalDone, EtcdDelete, EtcdDeleteDone, EtcdOp, EtcdOpKind, EtcdOpResult,
+    EtcdOpResultKind, EtcdPut, EtcdPutDone, EtcdTxn, EtcdTxnDone, RejectReason, Rejection, Select, Selected,
+    Span, TXN_RESULT_BYTES_MAX, TxnItem, Value,
 };
 use crate::read::etcd_txn::{Selection, Selector, compare_key};
 
@@ -23,8 +23,9 @@ struct Executor<'a> {
 }
 
 impl Model {
-    pub(super) fn steps(&mut self, steps: &EtcdTxn, caller_name: &str) -> CommandResult {
-        self.revision = self.revision.max(steps.revision_min);
+    pub(super) fn etcd_txn(&mut self, txn: &EtcdTxn, caller_name: &str) -> CommandResult {
+        self.revision = self.revision.max(txn.revision_min);
+
         let mut executor = Executor {
             before: self,
             keys: self.keys.clone(),
@@ -32,10 +33,11 @@ impl Model {
             bytes: 0,
             caller_name,
         };
-        let results = match executor.check(&steps.steps).and_then(|()| executor.run(&steps.steps)) {
+        let results = match executor.check(&txn.steps).and_then(|()| executor.run(&txn.steps)) {
             Ok(results) => results,
             Err(rejected) => return rejected,
         };
+
         let writes = executor.writes;
         let leased = writes.values().flatten().filter(|(_, _, lease)| *lease != 0).count();
         if let Err(limit) = self.check_key_limit(leased, caller_name) {
@@ -44,20 +46,20 @@ impl Model {
         if let Err(rejected) = self.check_quotas(&writes) {
             return rejected;
         }
+
         self.write(writes);
         CommandResult::EtcdTxn(EtcdTxnDone { revision: self.revision, results })
     }
 
+    /// Returns whether a conditional's comparisons hold, and the branch to run, or `None` for another
+    /// operation.
     fn chosen_branch<'a>(&self, step: &'a EtcdOp) -> Option<(bool, &'a [EtcdOp])> {
         let Some(EtcdOpKind::Choose(choice)) = &step.kind else { return None };
         let held = choice.comparisons.iter().all(|comparison| {
             let given = comparison.given.as_ref().unwrap_or_else(|| panic!("an unknown comparison"));
-            let values = self
-                .keys
-                .iter()
-                .filter(|(key, _)| comparison.span.contains(key))
-                .map(|(_, value)| Some(value));
-            let mut values: Vec<Option<&Value>> = values.collect();
+            let in_span = self.keys.iter().filter(|(key, _)| comparison.span.contains(key));
+            let mut values: Vec<Option<&Value>> = in_span.map(|(_, value)| Some(value)).collect();
+            // An empty range is compared as one absent key.
             if values.is_empty() {
                 values.push(None);
             }
@@ -67,7 +69,7 @@ impl Model {
     }
 }
 
-fn unfit(why: RejectReason) -> CommandResult {
+fn rejection(why: RejectReason) -> CommandResult {
     CommandResult::Rejection(Rejection::from(why))
 }
 
@@ -78,16 +80,16 @@ impl Executor<'_> {
         for step in steps {
             match &step.kind {
                 Some(EtcdOpKind::Read(select)) if select.revision > *revision => {
-                    return Err(unfit(RejectReason::Future));
+                    return Err(rejection(RejectReason::Future));
                 }
                 Some(EtcdOpKind::Read(select))
                     if ![0, *revision].contains(&select.revision) && select.revision <= *compacted =>
                 {
-                    return Err(unfit(RejectReason::Compacted));
+                    return Err(rejection(RejectReason::Compacted));
                 }
                 Some(EtcdOpKind::Put(put)) => {
                     if (put.keep_value || put.keep_lease) && !keys.contains_key(&put.key) {
-                        return Err(unfit(RejectReason::NoKey));
+                        return Err(rejection(RejectReason::NoKey));
                     }
                     if put.lease != 0 && !put.keep_lease && !self.before.usable(put.lease, self.caller_name) {
                         return Err(no_lease(put.lease, ""));
@@ -95,6 +97,7 @@ impl Executor<'_> {
                 }
                 _ => {}
             }
+
             if let Some((_, steps)) = self.before.chosen_branch(step) {
                 self.check(steps)?;
             }
@@ -112,29 +115,14 @@ impl Executor<'_> {
             let kind = match &step.kind {
                 Some(EtcdOpKind::Read(select)) => EtcdOpResultKind::Read(self.read(select)?),
                 Some(EtcdOpKind::Put(put)) => EtcdOpResultKind::Put(self.put(put)?),
-                Some(EtcdOpKind::Delete(delete)) => {
-                    let existing = self.in_span(&delete.span);
-                    let deleted = existing.len() as u64;
-                    let mut previous = Vec::new();
-                    for (key, value) in existing {
-                        if self.writes.contains_key(&key) {
-                            return Err(unfit(RejectReason::Twice));
-                        }
-                        self.keys.remove(&key);
-                        self.writes.insert(key.clone(), None);
-                        if delete.want_previous {
-                            self.charge_item(&key, &value)?;
-                            previous.push(TxnItem { key, value: Some(value) });
-                        }
-                    }
-                    EtcdOpResultKind::Delete(EtcdDeleteDone { deleted, previous })
-                }
+                Some(EtcdOpKind::Delete(delete)) => EtcdOpResultKind::Delete(self.delete(delete)?),
                 _ => {
                     let (held, steps) =
                         self.before.chosen_branch(step).unwrap_or_else(|| panic!("an unknown step"));
                     EtcdOpResultKind::Choose(ConditionalDone { held, results: self.run(steps)? })
                 }
             };
+
             let revision = if matches!(kind, EtcdOpResultKind::Choose(_)) { 0 } else { self.revision() };
             results.push(EtcdOpResult { revision, kind: Some(kind) });
         }
@@ -143,7 +131,7 @@ impl Executor<'_> {
 
     fn charge_item(&mut self, key: &[u8], value: &Value) -> Result<(), CommandResult> {
         self.bytes += crate::read::etcd_txn::item_bytes(key, value);
-        if self.bytes > TXN_RESULT_BYTES_MAX { Err(unfit(RejectReason::TooLarge)) } else { Ok(()) }
+        if self.bytes > TXN_RESULT_BYTES_MAX { Err(rejection(RejectReason::TooLarge)) } else { Ok(()) }
     }
 
     fn in_span(&self, span: &Span) -> Vec<(Bytes, Value)> {
@@ -153,8 +141,9 @@ impl Executor<'_> {
 
     fn put(&mut self, put: &EtcdPut) -> Result<EtcdPutDone, CommandResult> {
         if self.writes.contains_key(&put.key) {
-            return Err(unfit(RejectReason::Twice));
+            return Err(rejection(RejectReason::Twice));
         }
+
         let before = self.keys.get(&put.key).cloned();
         let revision = self.before.revision + 1;
         let created = Value {
@@ -173,17 +162,39 @@ impl Executor<'_> {
         };
         if let Some(before) = &before {
             if put.keep_value {
-                (new.value, new.content_type) = (before.value.clone(), before.content_type.clone());
+                new.value = before.value.clone();
+                new.content_type = before.content_type.clone();
             }
             if put.keep_lease {
                 new.lease = before.lease;
             }
         }
+
         self.writes.insert(put.key.clone(), Some((new.value.clone(), new.content_type.clone(), new.lease)));
         self.keys.insert(put.key.clone(), new);
+
         let Some(previous) = before.filter(|_| put.want_previous) else { return Ok(EtcdPutDone::default()) };
         self.charge_item(&put.key, &previous)?;
         Ok(EtcdPutDone { previous: Some(TxnItem { key: put.key.clone(), value: Some(previous) }) })
+    }
+
+    fn delete(&mut self, delete: &EtcdDelete) -> Result<EtcdDeleteDone, CommandResult> {
+        let existing = self.in_span(&delete.span);
+        let deleted = existing.len() as u64;
+
+        let mut previous = Vec::new();
+        for (key, value) in existing {
+            if self.writes.contains_key(&key) {
+                return Err(rejection(RejectReason::Twice));
+            }
+            self.keys.remove(&key);
+            self.writes.insert(key.clone(), None);
+            if delete.want_previous {
+                self.charge_item(&key, &value)?;
+                previous.push(TxnItem { key, value: Some(value) });
+            }
+        }
+        Ok(EtcdDeleteDone { deleted, previous })
     }
 
     fn read(&mut self, select: &Select) -> Result<Selected, CommandResult> {
@@ -196,6 +207,7 @@ impl Executor<'_> {
             }
         };
         let Selection { items: found, count, more } = Selector::new(select).of(found);
+
         let mut items = Vec::new();
         for (key, mut value) in found {
             if select.keys_only {

@@ -12,6 +12,9 @@ impl Model {
     ) -> CommandResult {
         let Increment { key, by, ttl_ms } = increment;
         let old = self.keys.get(key).cloned().unwrap_or(Value { value: "0".into(), ..Value::default() });
+
+        // A counter is a plainly spelled integer whose magnitude is below 2^53, before and after the
+        // increment.
         let text = String::from_utf8_lossy(old.value.trim_ascii());
         let number = text
             .parse::<i128>()
@@ -20,6 +23,7 @@ impl Model {
         let Some(sum) = number.map(|n| n + i128::from(*by)).filter(|sum| sum.abs() < 1 << 53) else {
             return CommandResult::NotACounter(NotACounter { overflows: number.is_some() });
         };
+
         let value: bytes::Bytes = sum.to_string().into();
         if let Err(rejected) = self.check_put(key, &value) {
             return rejected;

@@ -9,11 +9,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::command::{
-    ClearDone, Command, CommandResult, Compact, Condition, ConditionKind, DeleteDone, Nothing, Operation,
-    PreconditionFailed, PutDone, Reply, RequestId, Role, SessionOpened, SetFeatureLevel, User, Value,
+    ClearDone, Command, CommandResult, Compact, Condition, ConditionKind, Delete, DeleteDone, Nothing,
+    Operation, PreconditionFailed, Put, PutDone, Reply, RequestId, Role, SessionOpened, SetFeatureLevel,
+    User, Value,
 };
 use crate::config::StoreConfig;
 use crate::format::stamps::Stamp;
+use crate::level::{EFFECTS_LEVEL, SHARES_LEVEL, STAMPS_LEVEL};
 use crate::tables::replies::owner_of;
 
 mod access;
@@ -124,16 +126,10 @@ impl Model {
 
     /// Applies a command with its timestamp.
     pub fn apply(&mut self, index: u64, time_ms: u64, command: &Command) -> Reply {
-        let now_ms = self.time_ms.max(time_ms);
-        self.time_ms = now_ms;
-        if now_ms >= self.replies_due_ms {
-            let ttl_ms = self.config.reply_ttl_ms;
-            self.replies.retain(|_, recorded| recorded.recorded_ms + ttl_ms > now_ms);
-            let oldest = self.replies.values().map(|recorded| recorded.recorded_ms).min();
-            self.replies_due_ms = oldest.unwrap_or(now_ms) + ttl_ms; // Replies recorded later expire later.
-        }
-        self.sessions.retain(|_, session| session.used_ms + self.config.session_ttl_ms > now_ms);
+        self.time_ms = self.time_ms.max(time_ms);
+        self.expire_replies_and_sessions();
 
+        // Authorize the command, and check whether it is a retry or lacks space.
         if let Some(missing) = self.missing_permission(command).or_else(|| self.missing_for_effects(command))
         {
             return reply_with(CommandResult::Forbidden(missing));
@@ -150,39 +146,17 @@ impl Model {
         if self.revision > revision_before {
             self.stamp(command);
         }
+
         // A lock request that this log entry created has the entry's index as its fencing token.
         if let Some(caller) = command.caller.as_ref().filter(|_| self.checks_effects())
             && let Some(request) = self.locks.values_mut().find_map(|queue| queue.get_mut(&index))
         {
             request.token_id.clone_from(&caller.token);
         }
-        if reply.result.as_ref().is_some_and(CommandResult::is_rejection) {
-            return reply;
-        }
-        match &command.request {
-            None => {}
-            Some(RequestId::Key(id)) => {
-                let fingerprint = id.fingerprint.clone();
-                let recorded = Recorded {
-                    fingerprint,
-                    recorded_ms: now_ms,
-                    feature_level: self.feature_level,
-                    reply: reply.clone(),
-                };
-                self.replies.insert(id.key.clone(), recorded);
-            }
-            Some(RequestId::Session(id)) => {
-                let fingerprint = id.fingerprint.clone();
-                let recorded = Recorded {
-                    fingerprint,
-                    recorded_ms: now_ms,
-                    feature_level: self.feature_level,
-                    reply: reply.clone(),
-                };
-                if let Some(session) = self.sessions.get_mut(&id.session) {
-                    session.replies.insert(id.sequence, recorded);
-                }
-            }
+
+        let is_rejection = reply.result.as_ref().is_some_and(CommandResult::is_rejection);
+        if !is_rejection && let Some(request) = &command.request {
+            self.record(request, &reply);
         }
         reply
     }
@@ -203,6 +177,45 @@ impl Model {
         changes
     }
 
+    fn expire_replies_and_sessions(&mut self) {
+        let now_ms = self.time_ms;
+        if now_ms >= self.replies_due_ms {
+            let ttl_ms = self.config.reply_ttl_ms;
+            self.replies.retain(|_, recorded| recorded.recorded_ms + ttl_ms > now_ms);
+
+            // Replies that are recorded later expire later.
+            let oldest = self.replies.values().map(|recorded| recorded.recorded_ms).min();
+            self.replies_due_ms = oldest.unwrap_or(now_ms) + ttl_ms;
+        }
+
+        self.sessions.retain(|_, session| session.used_ms + self.config.session_ttl_ms > now_ms);
+    }
+
+    /// Records the reply to a request for its retries.
+    fn record(&mut self, request: &RequestId, reply: &Reply) {
+        let fingerprint = match request {
+            RequestId::Key(id) => id.fingerprint.clone(),
+            RequestId::Session(id) => id.fingerprint.clone(),
+        };
+        let recorded = Recorded {
+            fingerprint,
+            recorded_ms: self.time_ms,
+            feature_level: self.feature_level,
+            reply: reply.clone(),
+        };
+
+        match request {
+            RequestId::Key(id) => {
+                self.replies.insert(id.key.clone(), recorded);
+            }
+            RequestId::Session(id) => {
+                if let Some(session) = self.sessions.get_mut(&id.session) {
+                    session.replies.insert(id.sequence, recorded);
+                }
+            }
+        }
+    }
+
     /// Returns the reply to a request that is a retry or cannot be recorded.
     fn admit(&mut self, request: &RequestId, command: &Command, caller_name: &str) -> Option<Reply> {
         let may_record = match request {
@@ -210,6 +223,7 @@ impl Model {
                 if let Some(recorded) = self.replies.get(&id.key) {
                     return Some(recorded.reply_to(&id.fingerprint));
                 }
+
                 let replies = self.replies.iter().map(|(key, recorded)| (owner_of(key.as_bytes()), recorded));
                 self.may_record(replies, owner_of(id.key.as_bytes()), command, self.config.reply_limit)
             }
@@ -220,33 +234,37 @@ impl Model {
                 let Some(session) = self.sessions.get_mut(&id.session).filter(is_usable) else {
                     return expired;
                 };
+
+                // Any request keeps its session alive, and drops the replies that it acknowledges.
                 session.used_ms = self.time_ms;
                 session.lowest_unfinished = session.lowest_unfinished.max(id.lowest_unfinished);
                 session.replies = session.replies.split_off(&session.lowest_unfinished);
+
                 if id.sequence < session.lowest_unfinished {
                     return expired;
                 }
                 if let Some(recorded) = session.replies.get(&id.sequence) {
                     return Some(recorded.reply_to(&id.fingerprint));
                 }
+
                 let replies = self.sessions.values().flat_map(|session| {
                     session.replies.values().map(|recorded| (&session.owner[..], recorded))
                 });
-                self.may_record(
-                    replies,
-                    &self.sessions[&id.session].owner,
-                    command,
-                    self.config.session_reply_limit,
-                )
+                let owner = &self.sessions[&id.session].owner;
+                self.may_record(replies, owner, command, self.config.session_reply_limit)
             }
         };
+
         (!may_record).then(|| reply_with(CommandResult::ReplyTableFull(Nothing {})))
     }
 
     fn compact(&mut self, revision: u64) -> CommandResult {
         self.compacted = revision.min(self.revision).max(self.compacted);
+
         let lowest = self.prefixes.keys().map(|prefix| self.floor_of(prefix)).fold(self.compacted, u64::min);
         self.stamps = self.stamps.split_off(&lowest);
+
+        // Each key keeps its newest change at or below its floor, and all later ones.
         for (key, mut past) in std::mem::take(&mut self.past) {
             let oldest = past.range(..=self.floor_of(&key)).next_back().map_or(0, |(revision, _)| *revision);
             self.past.insert(key, past.split_off(&oldest));
@@ -256,13 +274,18 @@ impl Model {
 
     fn stamp(&mut self, command: &Command) {
         let provenance = command.provenance.clone().unwrap_or_default();
-        let Some(clock_ms) = provenance.unix_ms.filter(|_| self.feature_level >= 5) else { return };
+        let Some(clock_ms) = provenance.unix_ms.filter(|_| self.feature_level >= STAMPS_LEVEL) else {
+            return;
+        };
+
+        // If the clock has stepped back by up to two hours, the time stays at that of the previous revision.
         let previous_ms = self.stamps.get(&(self.revision - 1)).map_or(0, |stamp| stamp.unix_ms);
         let unix_ms = if (clock_ms..=clock_ms.saturating_add(7_200_000)).contains(&previous_ms) {
             previous_ms
         } else {
             clock_ms
         };
+
         let author = match (&command.operation, &provenance.author, &command.caller) {
             (Some(Operation::Expire(_)), ..) => "(expiry)",
             (_, Some(author), _) => author,
@@ -278,73 +301,10 @@ impl Model {
 
     fn operate(&mut self, index: u64, operation: &Operation, caller_name: &str) -> CommandResult {
         match operation {
-            Operation::Put(put) => {
-                let current = self.keys.get(&put.key).cloned();
-                if let Some(failed) = failed_precondition(&put.condition, current.as_ref()) {
-                    return failed;
-                }
-                if let Err(rejected) = self.check_put(&put.key, &put.value) {
-                    return rejected;
-                }
-                let kept = put.keep_lease.then(|| current.as_ref().map_or(0, |value| value.lease));
-                let granted =
-                    |model: &mut Model| model.lease_for_put(index, put.lease, put.ttl_ms, caller_name);
-                let lease = match kept.map_or_else(|| granted(self), Ok) {
-                    Ok(lease) => lease,
-                    Err(rejected) => return rejected,
-                };
-                self.revision += 1;
-                self.set(&put.key, put.value.clone(), put.content_type.clone(), lease);
-                CommandResult::Put(PutDone {
-                    revision: self.revision,
-                    previous: current.filter(|_| put.want_previous),
-                })
-            }
-            Operation::Delete(delete) => {
-                let current = self.keys.get(&delete.key).cloned();
-                if let Some(failed) = failed_precondition(&delete.condition, current.as_ref()) {
-                    return failed;
-                }
-                if current.is_some() {
-                    self.revision += 1;
-                    self.unset(&delete.key);
-                }
-                CommandResult::Delete(DeleteDone {
-                    deleted: current.is_some(),
-                    revision: self.revision,
-                    previous: current.filter(|_| delete.want_previous),
-                })
-            }
-            Operation::Clear(_) => {
-                let deleted = self.keys.len() as u64;
-                self.revision += u64::from(deleted > 0);
-                if deleted > 0 {
-                    self.cleared = self.revision;
-                }
-                for key in std::mem::take(&mut self.keys).into_keys() {
-                    self.record_history(&key, None);
-                }
-                CommandResult::Clear(ClearDone { deleted, revision: self.revision })
-            }
-            Operation::OpenSession(_) => {
-                let has_quota = (4..7).contains(&self.feature_level) && !self.is_admin(caller_name);
-                let reserved = self
-                    .sessions
-                    .values()
-                    .filter(|session| has_quota && session.owner == caller_name)
-                    .count();
-                let sessions = self.sessions.values().map(|session| (&session.owner[..], 1));
-                if !self.has_share(sessions, caller_name, 1 + reserved, self.config.session_limit) {
-                    return CommandResult::ReplyTableFull(Nothing {});
-                }
-                let session = ModelSession {
-                    owner: caller_name.to_owned(),
-                    used_ms: self.time_ms,
-                    ..ModelSession::default()
-                };
-                self.sessions.insert(index, session);
-                CommandResult::SessionOpened(SessionOpened { session: index })
-            }
+            Operation::Put(put) => self.put(index, put, caller_name),
+            Operation::Delete(delete) => self.delete(delete),
+            Operation::Clear(_) => self.clear(),
+            Operation::OpenSession(_) => self.open_session(index, caller_name),
             Operation::Compact(compact) => self.compact(compact.revision),
             Operation::CompactKept(compact) => {
                 let all = self.prefixes.values_mut().filter_map(|state| state.kept.as_mut());
@@ -364,6 +324,76 @@ impl Model {
             | Operation::PutUser(_)) => self.change_access(index, access),
             other => self.operate_batch(index, other, caller_name),
         }
+    }
+
+    fn put(&mut self, index: u64, put: &Put, caller_name: &str) -> CommandResult {
+        let current = self.keys.get(&put.key).cloned();
+        if let Some(failed) = failed_precondition(&put.condition, current.as_ref()) {
+            return failed;
+        }
+        if let Err(rejected) = self.check_put(&put.key, &put.value) {
+            return rejected;
+        }
+
+        let lease = if put.keep_lease {
+            current.as_ref().map_or(0, |value| value.lease)
+        } else {
+            match self.lease_for_put(index, put.lease, put.ttl_ms, caller_name) {
+                Ok(lease) => lease,
+                Err(rejected) => return rejected,
+            }
+        };
+
+        self.revision += 1;
+        self.set(&put.key, put.value.clone(), put.content_type.clone(), lease);
+        let previous = current.filter(|_| put.want_previous);
+        CommandResult::Put(PutDone { revision: self.revision, previous })
+    }
+
+    fn delete(&mut self, delete: &Delete) -> CommandResult {
+        let current = self.keys.get(&delete.key).cloned();
+        if let Some(failed) = failed_precondition(&delete.condition, current.as_ref()) {
+            return failed;
+        }
+
+        let deleted = current.is_some();
+        if deleted {
+            self.revision += 1;
+            self.unset(&delete.key);
+        }
+        let previous = current.filter(|_| delete.want_previous);
+        CommandResult::Delete(DeleteDone { deleted, revision: self.revision, previous })
+    }
+
+    fn clear(&mut self) -> CommandResult {
+        let deleted = self.keys.len() as u64;
+        if deleted > 0 {
+            self.revision += 1;
+            self.cleared = self.revision;
+        }
+
+        // As in the store, the keys stay attached to their leases.
+        for key in std::mem::take(&mut self.keys).into_keys() {
+            self.record_history(&key, None);
+        }
+        CommandResult::Clear(ClearDone { deleted, revision: self.revision })
+    }
+
+    fn open_session(&mut self, index: u64, caller_name: &str) -> CommandResult {
+        // Under this quota, a caller must leave as many sessions free as it already has.
+        let has_quota =
+            (EFFECTS_LEVEL..SHARES_LEVEL).contains(&self.feature_level) && !self.is_admin(caller_name);
+        let reserved =
+            self.sessions.values().filter(|session| has_quota && session.owner == caller_name).count();
+        let sessions = self.sessions.values().map(|session| (&session.owner[..], 1));
+        if !self.has_share(sessions, caller_name, 1 + reserved, self.config.session_limit) {
+            return CommandResult::ReplyTableFull(Nothing {});
+        }
+
+        let session =
+            ModelSession { owner: caller_name.to_owned(), used_ms: self.time_ms, ..ModelSession::default() };
+        self.sessions.insert(index, session);
+        CommandResult::SessionOpened(SessionOpened { session: index })
     }
 }
 

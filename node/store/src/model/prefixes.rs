@@ -11,6 +11,7 @@ use crate::command::{
     Command, CommandResult, EACH_FOLDER, Limit, LimitReached, Operation, PrefixOverlap, PrefixRule,
     PrefixRuleChanged, PutPrefixRule, QuotaExceeded, QuotaUnit, TxnOpKind,
 };
+use crate::level::{PREFIXES_LEVEL, SHARES_LEVEL};
 use crate::tables::quotas::{Footprint, folder_of};
 
 /// A prefix rule.
@@ -39,12 +40,14 @@ impl Model {
         more: usize,
         limit: usize,
     ) -> bool {
-        let (mut own, mut total) = (more, more);
+        let mut own = more;
+        let mut total = more;
         for (owner, size) in rows {
             total += size;
             own += if owner == caller_name { size } else { 0 };
         }
-        if self.feature_level < 7 {
+
+        if self.feature_level < SHARES_LEVEL {
             total <= limit
         } else {
             more == 0 || own <= (2 * limit).saturating_sub(total)
@@ -64,11 +67,9 @@ impl Model {
                     .iter()
                     .flat_map(|(name, queue)| queue.values().map(move |request| (name, request)));
                 let own = all.filter(|(_, request)| request.owner == caller_name);
-                (
-                    Limit::Locks,
-                    own.map(|(name, request)| 256 + name.len() + request.key.len() + request.value.len())
-                        .sum(),
-                )
+                let sizes =
+                    own.map(|(name, request)| 256 + name.len() + request.key.len() + request.value.len());
+                (Limit::Locks, sizes.sum())
             }
             _ => return None,
         };
@@ -84,6 +85,7 @@ impl Model {
         command: &Command,
         limit: usize,
     ) -> bool {
+        // Collect the keys of an operation whose reply has values. Their quotas limit the recorded replies.
         let mut returned = Vec::new();
         match command.operation.as_ref().expect("an operation") {
             Operation::Put(put) if put.want_previous => returned.push(&put.key),
@@ -104,8 +106,11 @@ impl Model {
             }
             _ => {}
         }
-        let own =
-            replies.clone().filter(|(owner, recorded)| *owner == caller_name && recorded.feature_level >= 7);
+
+        // Check the caller's space in the table, of which large replies may take half.
+        let own = replies
+            .clone()
+            .filter(|(owner, recorded)| *owner == caller_name && recorded.feature_level >= PREFIXES_LEVEL);
         let sizes = own.map(|(_, recorded)| recorded.reply.encoded_len() as u64).filter(|bytes| *bytes > 256);
         let rows = || replies.clone().filter(|(owner, _)| *owner == caller_name).count() as u64;
         if let Some(max) = command.table_bytes_max
@@ -113,6 +118,8 @@ impl Model {
         {
             return false;
         }
+
+        // Check the smallest quota, and the caller's share of the table.
         let quotas = self.quotas_of(returned.into_iter());
         let bytes_max = quotas.iter().filter_map(|(_, state)| state.rule.max_bytes).min();
         // This shortcut saves the simulator a scan for every write.
@@ -132,9 +139,12 @@ impl Model {
         let with_quota = self.prefixes.iter().filter(|(_, state)| state.rule.has_quota());
         let (each, named): (BTreeMap<_, _>, BTreeMap<_, _>) =
             with_quota.partition(|(prefix, _)| *prefix == EACH_FOLDER);
+
+        // A folder's own quota overrides that of `EACH_FOLDER`.
         let folders: BTreeSet<Bytes> =
             keys.clone().filter_map(|key| folder_of(key)).map(Bytes::copy_from_slice).collect();
         let folders = folders.into_iter().filter(|folder| !named.contains_key(folder));
+
         let concerned = named.iter().filter(|(prefix, _)| keys.clone().any(|key| key.starts_with(prefix)));
         let concerned = concerned.map(|(prefix, state)| (Bytes::clone(prefix), *state));
         concerned.chain(folders.filter_map(|folder| Some((folder, *each.values().next()?)))).collect()
@@ -179,6 +189,7 @@ impl Model {
 
     pub(super) fn check_quotas(&self, writes: &BTreeMap<Bytes, Write>) -> Result<(), CommandResult> {
         for (prefix, state) in self.quotas_of(writes.keys()) {
+            // Subtract the old value of each written key, and add the new one.
             let before = self.recount(&prefix, state);
             let mut after = before;
             for (key, new) in writes.iter().filter(|(key, _)| key.starts_with(&prefix)) {
@@ -188,6 +199,8 @@ impl Model {
                     after.bytes += sign * (key.len() + value.len()) as i64;
                 }
             }
+
+            // A prefix that is already above its limit may still shrink.
             for (unit, limit, before, after) in [
                 (QuotaUnit::Keys, state.rule.max_keys, before.keys, after.keys),
                 (QuotaUnit::Bytes, state.rule.max_bytes, before.bytes, after.bytes),
@@ -201,6 +214,8 @@ impl Model {
                 }
             }
         }
+
+        // The number of top-level folders may not grow beyond its limit either.
         let written = writes.iter().filter(|(_, new)| new.is_some()).map(|(key, _)| key);
         let before = self.counted_folders(self.keys.keys()).len();
         if self.counted_folders(self.keys.keys().chain(written)).len() > before.max(self.config.folder_limit)
@@ -211,13 +226,19 @@ impl Model {
     }
 
     pub(super) fn put_prefix_rule(&mut self, index: u64, put: &PutPrefixRule) -> CommandResult {
-        let (prefix, mut rules) = (&put.prefix, self.prefixes.clone());
+        // Change a copy, so that a rejection has no effect.
+        let prefix = &put.prefix;
+        let mut rules = self.prefixes.clone();
         let old = rules.remove(prefix);
-        let (existed, old) = (old.is_some(), old.unwrap_or_default());
+        let existed = old.is_some();
+        let old = old.unwrap_or_default();
+
         if let Some(rule) = put.rule {
             if rules.len() >= self.config.prefix_rule_limit {
                 return limit_reached(Limit::PrefixRules);
             }
+
+            // Two kept prefixes overlap if the shorter one starts the longer one.
             let kept = old.kept.or(Some((index, self.compacted)));
             let kept = kept.filter(|_| rule.keep_history_bytes.is_some() && prefix != EACH_FOLDER);
             for (other, state) in &rules {
@@ -225,12 +246,14 @@ impl Model {
                     return CommandResult::PrefixOverlap(PrefixOverlap { other: other.clone() });
                 }
             }
+
             let uncounted = if old.rule.has_quota() { old.uncounted } else { Some(Bytes::new()) };
             rules.insert(
                 prefix.clone(),
                 ModelPrefix { rule, uncounted: uncounted.filter(|_| rule.has_quota()), kept },
             );
         }
+
         self.prefixes = rules;
         self.count_for_quota();
         CommandResult::PrefixRuleChanged(PrefixRuleChanged { existed })
