@@ -2,7 +2,7 @@
 
 use crate::cli::args::{ApplyArgs, Hazard, ImportArgs, prefix};
 use crate::cli::error::CliError;
-use crate::cli::files::difference;
+use crate::cli::files::line_diff;
 use crate::cli::files::plan::Plan;
 use crate::cli::files::source::{Leased, Mode};
 use crate::cli::output::hints::UndoHint;
@@ -55,7 +55,7 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
     // A rejection may be due to a wrong prefix or file, whose values do not belong in a log.
     let checked = checked.await;
     let hide_values = args.hide_values || checked.is_err() || plan.may_lose_secrets;
-    if !difference::print_changes(output, &plan.changes, &plan.excluded, hide_values) {
+    if !line_diff::print_changes(output, &plan.changes, &plan.excluded, hide_values) {
         return Err(CliError::Failed("the differences cannot be printed, so nothing was written".to_owned()));
     }
     let batches = checked?;

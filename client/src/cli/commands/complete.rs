@@ -68,7 +68,12 @@ async fn candidates(client: &Client, before: &[String], last: &str) -> Option<Ve
     let command = given.next()?.1.as_str();
     if matches!(command, "lock" | "unlock" | "locks") {
         return Some(
-            super::locks::read(client, last).await.ok()?.into_iter().map(|lock| lock.held.name).collect(),
+            super::lock_admin::read(client, last)
+                .await
+                .ok()?
+                .into_iter()
+                .map(|lock| lock.held.name)
+                .collect(),
         );
     }
     let keys = KEY_COMMANDS.iter().find(|(commands, _)| commands.contains(&command))?.1;

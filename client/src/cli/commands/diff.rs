@@ -3,10 +3,10 @@
 use crate::Client;
 use crate::cli::args::DiffArgs;
 use crate::cli::args::prefix::DELIMITER;
-use crate::cli::connection::context;
+use crate::cli::connection::context_file;
 use crate::cli::error::CliError;
-use crate::cli::files::difference;
 use crate::cli::files::exclude::Exclusions;
+use crate::cli::files::line_diff;
 use crate::cli::files::plan::Plan;
 use crate::cli::files::source::Mode;
 use crate::cli::output::Output;
@@ -44,7 +44,7 @@ async fn with_files(client: &Client, output: &Output, args: &DiffArgs) -> Result
         return Ok(false);
     }
 
-    difference::print_changes(output, &plan.changes, &plan.excluded, args.hide_values || plan.lacks_input());
+    line_diff::print_changes(output, &plan.changes, &plan.excluded, args.hide_values || plan.lacks_input());
     output.note(&format!(
         "to apply only while the stored keys are unchanged (edits of the file are not detected), add --if-revision {}",
         plan.revision
@@ -59,7 +59,7 @@ async fn with_cluster(
     other: &str,
     args: &DiffArgs,
 ) -> Result<bool, CliError> {
-    let other = context::connect(other, client.timeout())?;
+    let other = context_file::connect(other, client.timeout())?;
     if let Some(mismatch) = identity::mismatch(&other).await {
         return Err(CliError::Usage(format!("--against: {mismatch}")));
     }
@@ -80,7 +80,7 @@ async fn with_cluster(
     }
 
     let changes = batch::changes(own, theirs);
-    difference::print_changes(output, &changes, &exclusions(args)?, args.hide_values);
+    line_diff::print_changes(output, &changes, &exclusions(args)?, args.hide_values);
     Ok(!changes.is_empty())
 }
 
@@ -97,7 +97,7 @@ async fn with_keys(client: &Client, output: &Output, args: &DiffArgs) -> Result<
         }
         differ = true;
         let hide_values = args.hide_values || excluded.hides(&format!("{}{key}", args.a), sides);
-        if !output.line(&difference::describe(output, &format!("{other}{key}"), sides, hide_values)) {
+        if !output.line(&line_diff::describe(output, &format!("{other}{key}"), sides, hide_values)) {
             break;
         }
     }

@@ -4,7 +4,7 @@ use super::watch::line;
 use crate::cli::args::prefix::DELIMITER;
 use crate::cli::args::{Format, HistoryArgs};
 use crate::cli::error::CliError;
-use crate::cli::files::difference::difference;
+use crate::cli::files::line_diff::difference;
 use crate::cli::output::Output;
 use crate::cli::requests::{permitted, revisions};
 use crate::{Client, WatchError, WatchEvent};

@@ -1,6 +1,6 @@
 //! `balsa get`, `balsa put` and `balsa delete`.
 
-use super::lock;
+use super::lock_holder;
 use crate::Client;
 use crate::cli::args::{Condition, DeleteArgs, Format, GetArgs, PutArgs};
 use crate::cli::error::CliError;
@@ -125,7 +125,7 @@ pub(super) async fn put(client: &Client, output: &Output, mut args: PutArgs) -> 
         request = request.prev();
     }
     if let Some(name) = &args.fence {
-        request = request.fence(lock::fence(name)?);
+        request = request.fence(lock_holder::fence(name)?);
     }
     let done = request.await?;
     output.written(&done);
@@ -170,7 +170,7 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
             request = request.prev();
         }
         if let Some(name) = &args.fence {
-            request = request.fence(lock::fence(name)?);
+            request = request.fence(lock_holder::fence(name)?);
         }
         output.deleted(&request.await?);
     }

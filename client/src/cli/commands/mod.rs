@@ -3,8 +3,8 @@
 // Keys.
 mod edit;
 mod kv;
+mod ls;
 mod range;
-mod tree;
 mod txn;
 mod wait;
 mod watch;
@@ -25,17 +25,17 @@ mod undo;
 
 // Locks and leases.
 mod leases;
-mod lock;
-mod locks;
+mod lock_admin;
+mod lock_holder;
 
 // Connection and access.
 mod access;
-mod contexts;
+mod context;
 mod principals;
 
 // Operating a cluster.
 mod backup;
-mod cluster;
+mod members;
 mod prefix_rules;
 mod restore;
 mod status;
@@ -113,8 +113,8 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
     }
     match command {
         // Some subcommands, such as `balsa lock`, determine their own exit code.
-        Command::Lock(args) => return lock::lock(&client()?, output, args).await,
-        Command::Elect(args) => return lock::elect(&client()?, output, args).await,
+        Command::Lock(args) => return lock_holder::lock(&client()?, output, args).await,
+        Command::Elect(args) => return lock_holder::elect(&client()?, output, args).await,
         Command::Exec(args) => return zombies::reap_during(exec::run(&client()?, output, &args)).await,
         Command::Register(args) => {
             return zombies::reap_during(register::run(&client()?, output, &args)).await;
@@ -128,7 +128,7 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Increment { key, by, ttl } => kv::increment(&client()?, output, &key, by, ttl).await?,
         Command::Delete(args) => kv::delete(&client()?, output, args).await?,
         Command::Range(args) => range::range(&client()?, output, args).await?,
-        Command::Ls(args) => tree::ls(&client()?, output, args).await?,
+        Command::Ls(args) => ls::ls(&client()?, output, args).await?,
         Command::Edit { key } => edit::edit(&client()?, output, key).await?,
         Command::History(args) => history::history(&client()?, output, args).await?,
         Command::Undo(args) => undo::run(&client()?, output, args).await?,
@@ -139,8 +139,10 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Du { prefix } => usage::du(&client()?, output, &prefix.unwrap_or_default()).await?,
         Command::Top { limit } => usage::top(&client()?, output, limit).await?,
         Command::Wait(args) => wait::wait(&client()?, output, args, timeout).await?,
-        Command::Locks { prefix } => locks::locks(&client()?, output, &prefix.unwrap_or_default()).await?,
-        Command::Unlock { name } => locks::unlock(&client()?, output, &name).await?,
+        Command::Locks { prefix } => {
+            lock_admin::locks(&client()?, output, &prefix.unwrap_or_default()).await?
+        }
+        Command::Unlock { name } => lock_admin::unlock(&client()?, output, &name).await?,
         Command::Complete { words } => complete::names(&client()?, output, &words).await,
         Command::DeletePrefix { prefix, dry_run } => {
             range::delete_prefix(&client()?, output, prefix, dry_run).await?;
@@ -171,7 +173,7 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Lease { command } => leases::run(&client()?, output, command).await?,
 
         Command::Context { command } => {
-            contexts::run(output, command.unwrap_or(ContextCommand::List), &given, timeout).await?
+            context::run(output, command.unwrap_or(ContextCommand::List), &given, timeout).await?
         }
         Command::Whoami => access::whoami(&client()?, output).await?,
         Command::Principals => principals::list(&client()?, output).await?,
@@ -189,9 +191,9 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
             None => status::status(&client()?, output, args).await?,
         },
         Command::Members { command } => {
-            cluster::members(&client()?, output, command.unwrap_or(MembersCommand::List)).await?;
+            members::members(&client()?, output, command.unwrap_or(MembersCommand::List)).await?;
         }
-        Command::Transfer { to, slot } => cluster::transfer(&client()?, output, to, slot).await?,
+        Command::Transfer { to, slot } => members::transfer(&client()?, output, to, slot).await?,
         Command::Backup(args) if args.takes_backup() => backup::take(&client()?, output, &args).await?,
         Command::Backup(args) => backup::inspect(output, args).await?,
 

@@ -11,8 +11,8 @@ use super::export;
 use crate::cli::args::SyncArgs;
 use crate::cli::connection;
 use crate::cli::error::{CliError, is_rejection};
-use crate::cli::files::directory::{self, Directory, Files, STATE_DIRECTORY, has_contents};
 use crate::cli::files::formats::Warnings;
+use crate::cli::files::synced_directory::{self, Directory, Files, STATE_DIRECTORY, has_contents};
 use crate::cli::files::trial::{self, Trial};
 use crate::cli::output::Output;
 use crate::cli::process::child::by_signal;
@@ -298,7 +298,7 @@ impl FileSync<'_> {
         let failed = |error: anyhow::Error| cannot_update(path, error);
 
         let mut directory = Directory::open(path).map_err(failed)?;
-        directory::check_names(&files).map_err(failed)?;
+        synced_directory::check_names(&files).map_err(failed)?;
         if !self.may_switch_prefix {
             let doubtful = directory.check_prefix(prefix, &files).map_err(failed)?;
             let problem = "removing this file, which has no key; if another prefix wrote it, give that \

@@ -1,15 +1,15 @@
 //! The connection of a command: its endpoints, its credentials and the cluster that it expects.
 //!
-//! It is resolved once, from the flags, the variables and a [context](context), in that order. Every
+//! It is resolved once, from the flags, the variables and a [context](context_file), in that order. Every
 //! client of the process uses it, and so does every child process.
 
-pub(super) mod context;
+pub(super) mod context_file;
 
 use super::error::CliError;
 use crate::credentials::{DEFAULTS, Defaults, set_variable};
 use crate::expected_cluster::ExpectedCluster;
 use balsa_wire::address;
-use context::{Context, Contexts};
+use context_file::{Context, Contexts};
 use std::ffi::OsString;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};

@@ -17,8 +17,8 @@ pub(super) mod plan;
 pub(super) mod source;
 
 // The display of changes.
-pub(super) mod difference;
+pub(super) mod line_diff;
 
 // The updates of `balsa sync`, which can be rolled back.
-pub(super) mod directory;
+pub(super) mod synced_directory;
 pub(super) mod trial;

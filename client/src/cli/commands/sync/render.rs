@@ -2,8 +2,8 @@
 
 use crate::cli::args::{FileFormat, SyncArgs};
 use crate::cli::error::CliError;
-use crate::cli::files::directory::Files;
 use crate::cli::files::formats::{self, Warnings};
+use crate::cli::files::synced_directory::Files;
 use crate::cli::requests::keys;
 use crate::{Client, Snapshot};
 use balsa_wire::kv::Item;

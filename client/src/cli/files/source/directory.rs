@@ -2,9 +2,9 @@
 
 use super::unfinished;
 use crate::cli::args::{FileFormat, Hazard};
-use crate::cli::files::directory::{STATE_DIRECTORY, is_reserved};
 use crate::cli::files::exclude::Exclusions;
 use crate::cli::files::formats::{PLAIN_TEXT, Parsed, Warnings};
+use crate::cli::files::synced_directory::{STATE_DIRECTORY, is_reserved};
 use crate::cli::files::value::json_item;
 use anyhow::{Context as _, ensure};
 use balsa_wire::base64;

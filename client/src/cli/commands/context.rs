@@ -1,7 +1,7 @@
-//! `balsa context`: edits the file of [contexts](crate::cli::connection::context).
+//! `balsa context`: edits the file of [contexts](crate::cli::connection::context_file).
 
 use crate::cli::args::ContextCommand;
-use crate::cli::connection::context::{Context, Contexts};
+use crate::cli::connection::context_file::{Context, Contexts};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 use crate::cli::output::table::{Cell, table};

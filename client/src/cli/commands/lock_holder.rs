@@ -1,6 +1,6 @@
 //! `balsa lock` and `balsa elect`: run a command while a lock is held, and stop it when the lock is lost.
 
-use super::locks;
+use super::lock_admin;
 use crate::cli::args::{ElectArgs, FOREVER, HolderArgs, LockArgs};
 use crate::cli::error::CliError;
 use crate::cli::files::value;
@@ -159,7 +159,7 @@ impl Holder<'_> {
         }
         if let Some(holder) = self.client.lock_details(self.name).await.ok().and_then(|state| state.holder) {
             let advice = if self.wait.is_zero() { "; use --wait 30s to wait for the lock" } else { "" };
-            self.output.note(&format!("{}{advice}", locks::held(self.output, &holder.details)));
+            self.output.note(&format!("{}{advice}", lock_admin::held(self.output, &holder.details)));
         }
         let Some(code) = self.flags.busy_exit_code else { return Err(error.into()) };
         self.output.error(&error.to_string(), error.cause().problem());
