@@ -27,6 +27,7 @@ fn keepalive_interval(period: Duration) -> Interval {
 pub(super) struct LaneBody {
     lane: Arc<Lane>,
     keepalive: Interval,
+    /// Whether no frames have been sent since the keepalive timer last fired.
     idle: bool,
 }
 
@@ -49,9 +50,13 @@ impl Body for LaneBody {
             let batch = FrameBatch::new(self.lane.kind, frames);
             return Poll::Ready(Some(Ok(Frame::data(batch))));
         }
+
+        // Send a keepalive only after a whole interval without frames. Otherwise, poll the timer again, so
+        // that it wakes this task at its next tick.
         loop {
             ready!(self.keepalive.poll_tick(cx));
-            if std::mem::replace(&mut self.idle, true) && self.lane.is_open() {
+            let was_idle = std::mem::replace(&mut self.idle, true);
+            if was_idle && self.lane.is_open() {
                 return Poll::Ready(Some(Ok(Frame::data(FrameBatch::keepalive()))));
             }
         }

@@ -94,40 +94,33 @@ pub struct ConfigError {
 impl PeerConfig {
     /// Checks the range of each setting, and the constraints between settings.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        let at_most = |setting, value: u64, max: u64| {
-            if value <= max {
-                return Ok(());
-            }
-            Err(ConfigError { setting, value, must: format!("at most {max}") })
-        };
-        let at_least = |setting, value: u64, min: u64, why: &str| {
-            if value >= min {
-                return Ok(());
-            }
-            Err(ConfigError { setting, value, must: format!("at least {min} ({why})") })
-        };
         at_least("connect_timeout_ms", self.connect_timeout_ms, 1, "zero never connects")?;
         at_least("backoff_min_ms", self.backoff_min_ms, 1, "zero would dial in a loop")?;
         at_least("backoff_max_ms", self.backoff_max_ms, self.backoff_min_ms, "backoff_min_ms")?;
         at_least("refused_backoff_ms", self.rejected_backoff_ms, self.backoff_min_ms, "backoff_min_ms")?;
+
+        // Each queue must be able to hold the largest frame.
         at_least("frame_bytes_max", self.frame_bytes_max as u64, 1_024, "a message must fit in a frame")?;
         at_most("frame_bytes_max", self.frame_bytes_max as u64, FRAME_BYTES_LIMIT)?;
         let frame = self.frame_bytes_max as u64;
         at_least("message_queue_bytes_max", self.message_queue_bytes_max as u64, frame, "frame_bytes_max")?;
         at_least("request_queue_bytes_max", self.request_queue_bytes_max as u64, frame, "frame_bytes_max")?;
         at_least("bulk_queue_bytes_max", self.bulk_queue_bytes_max as u64, frame, "frame_bytes_max")?;
+
         let inbound = self.inbound_connections_max as u64;
         at_least("inbound_connections_max", inbound, 2, "each peer opens two streams")?;
         at_most("inbound_connections_max", inbound, INBOUND_LIMIT)?;
+
         at_least("keepalive_interval_ms", self.keepalive_interval_ms, 1, "zero would never pause")?;
-        let three = self.keepalive_interval_ms.saturating_mul(3);
+        let silence_ms = self.keepalive_interval_ms.saturating_mul(3);
         at_least(
             "dead_peer_timeout_ms",
             self.dead_peer_timeout_ms,
-            three,
+            silence_ms,
             "three times keepalive_interval_ms",
         )?;
         at_least("request_timeout_ms", self.request_timeout_ms, 1, "zero rejects every connection")?;
+
         let times = [
             ("connect_timeout_ms", self.connect_timeout_ms),
             ("backoff_max_ms", self.backoff_max_ms),
@@ -140,6 +133,20 @@ impl PeerConfig {
         }
         Ok(())
     }
+}
+
+fn at_least(setting: &'static str, value: u64, min: u64, why: &str) -> Result<(), ConfigError> {
+    if value < min {
+        return Err(ConfigError { setting, value, must: format!("at least {min} ({why})") });
+    }
+    Ok(())
+}
+
+fn at_most(setting: &'static str, value: u64, max: u64) -> Result<(), ConfigError> {
+    if value > max {
+        return Err(ConfigError { setting, value, must: format!("at most {max}") });
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -67,6 +67,7 @@ pub async fn call_control(
     handshake::write_protocol(headers);
     headers.insert(HOST, host_header(address));
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+
     let result = request::call(address, tls, request, timeout).await;
     let address = address.to_owned();
     match result {

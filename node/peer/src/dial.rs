@@ -75,7 +75,8 @@ pub(super) struct LastGoodAddress(Arc<Mutex<Option<(String, SocketAddr)>>>);
 impl LastGoodAddress {
     fn get(&self, name: &str) -> Option<SocketAddr> {
         let last = self.0.lock();
-        last.as_ref().filter(|(of, _)| of == name).map(|&(_, address)| address)
+        let (last_name, address) = last.as_ref()?;
+        (last_name == name).then_some(*address)
     }
 
     fn set(&self, name: &str, address: SocketAddr) {
@@ -83,6 +84,7 @@ impl LastGoodAddress {
     }
 }
 
+/// Keeps one stream (message or bulk) to the peer `node` open.
 pub(super) struct Dialer<I> {
     pub(super) config: Arc<PeerConfig>,
     pub(super) local: LocalIdentity,
@@ -126,66 +128,84 @@ impl<I: Inbox> Dialer<I> {
         mut arrivals: watch::Receiver<Arrival>,
     ) {
         let mut backoff = Backoff::new(self.config.backoff_min_ms, self.config.backoff_max_ms);
-        let mut troubled = false;
-        let mut followed = 0;
+        let mut is_failing = false;
+        let mut arrivals_seen = 0;
+
+        // The inbox learns only about the message stream.
+        let has_messages = self.lane.kind == LaneKind::Message;
+
         loop {
-            let name = address.borrow_and_update().clone();
-            let Arrival { count, from } = *arrivals.borrow_and_update();
+            let names = address.borrow_and_update().clone();
+
             // Dial the source address of the peer's inbound stream only once, because the peer may have moved
             // again by the next dial.
-            let came_from = from.filter(|_| count > followed);
-            followed = count;
+            let Arrival { count, from } = *arrivals.borrow_and_update();
+            let came_from = if count > arrivals_seen { from } else { None };
+            arrivals_seen = count;
+
             let reached = Reached::new();
-            // Leaving this block drops the future that dials the peer, which closes any open stream to the
-            // peer and its send queue.
-            let end = {
-                let mut dial = pin!(self.dial(&name, came_from, &reached));
-                loop {
-                    tokio::select! {
-                        end = &mut dial => break Some(end),
-                        changed = address.changed() => {
-                            let names = address.borrow();
-                            let is_there = |(by, at): &(String, SocketAddr)| {
-                                names.split(',').any(|name| name == by || name.parse() == Ok(*at))
-                            };
-                            let stays = reached.get().is_some_and(is_there);
-                            if changed.is_err() || !stays {
-                                break None;
-                            }
-                        }
-                    }
-                }
-            };
-            if reached.get().is_some() && self.lane.kind == LaneKind::Message {
+            let outcome = self.dial_until_moved(&names, came_from, &reached, &mut address).await;
+            if has_messages && reached.get().is_some() {
                 self.inbox.disconnected(self.node).await;
             }
-            let Some(end) = end else {
+
+            // Without an outcome, the node has a new address to dial at once, or is no longer a peer.
+            let Some(outcome) = outcome else {
                 if address.has_changed().is_err() {
                     return;
                 }
                 continue;
             };
-            self.log(&name, &end, &mut troubled);
-            if let (DialOutcome::Rejected(HandshakeRejection::Removed, _), LaneKind::Message) =
-                (&end, self.lane.kind)
-            {
+
+            self.log(&names, &outcome, &mut is_failing);
+            if has_messages && matches!(outcome, DialOutcome::Rejected(HandshakeRejection::Removed, _)) {
                 self.inbox.removed(self.node).await;
             }
-            let wait = self.wait_after(&end, &mut backoff);
+
+            // Back off, unless the peer shows that it is up by dialling this node, or gets a new address.
+            let wait = self.wait_after(&outcome, &mut backoff);
             tokio::select! {
                 () = sleep(wait) => (),
                 () = changed_or_never(&mut arrivals) => (),
-                gone = address.changed() => if gone.is_err() { return },
+                changed = address.changed() => if changed.is_err() { return },
             }
         }
     }
 
-    fn wait_after(&self, end: &DialOutcome, backoff: &mut Backoff) -> Duration {
+    /// Runs [`Dialer::dial`] to its end, or returns `None` as soon as the peer's address changes or its
+    /// channel closes. Returning early closes any open stream to the peer, and its send queue.
+    async fn dial_until_moved(
+        &self,
+        names: &str,
+        came_from: Option<IpAddr>,
+        reached: &Reached,
+        address: &mut watch::Receiver<String>,
+    ) -> Option<DialOutcome> {
+        let mut dial = pin!(self.dial(names, came_from, reached));
+        loop {
+            tokio::select! {
+                outcome = &mut dial => return Some(outcome),
+                changed = address.changed() => {
+                    // An open stream stays open if the new list still has its name or its socket address.
+                    let stays = is_listed(reached, &address.borrow());
+                    if changed.is_err() || !stays {
+                        return None;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the delay before the next dial.
+    fn wait_after(&self, outcome: &DialOutcome, backoff: &mut Backoff) -> Duration {
+        // The number only adds jitter, so 0 will do if there is no randomness.
         let random = getrandom::u64().unwrap_or_default();
-        match end {
+
+        match outcome {
             DialOutcome::Rejected(rejection, _) if !rejection.is_transient() => {
                 jitter(self.config.rejected_backoff_ms, random)
             }
+            // Only a stream that lasted resets the backoff, or one that keeps breaking would cause a storm.
             DialOutcome::Broke { open_for, .. }
                 if open_for.as_millis() >= u128::from(self.config.backoff_max_ms) =>
             {
@@ -199,10 +219,13 @@ impl<I: Inbox> Dialer<I> {
     }
 
     /// Logs the end of a dial. Only the first of several consecutive failures is logged above debug level.
-    fn log(&self, name: &str, end: &DialOutcome, troubled: &mut bool) {
-        let (peer, lane) = (self.node, self.lane.kind.name());
-        let first = !std::mem::replace(troubled, !matches!(end, DialOutcome::Broke { .. }));
-        match end {
+    fn log(&self, name: &str, outcome: &DialOutcome, is_failing: &mut bool) {
+        let first = !*is_failing;
+        *is_failing = !matches!(outcome, DialOutcome::Broke { .. });
+
+        let peer = self.node;
+        let lane = self.lane.kind.name();
+        match outcome {
             DialOutcome::Broke { open_for, why } => {
                 info!(%peer, lane, name, why, stood_for_ms = open_for.as_millis() as u64, "peer stream broke");
             }
@@ -223,24 +246,31 @@ impl<I: Inbox> Dialer<I> {
     /// Dials the comma-separated addresses in `names` in order, and runs the first stream that opens until it
     /// breaks. Sets `reached` when a stream opens.
     async fn dial(&self, names: &str, came_from: Option<IpAddr>, reached: &Reached) -> DialOutcome {
-        for name in names.split(',') {
-            if let Some(address) = came_from.and_then(|ip| Some(SocketAddr::new(ip, port(name)?)))
-                && let end @ DialOutcome::Broke { .. } = self.carry(name, address, reached).await
-            {
-                // If no stream opens at the IP address that the peer dialled from, fall back to resolving the
-                // peer's host names.
-                return end;
+        // First try the IP address that the peer dialled from, because DNS may still have its old one.
+        if let Some(ip) = came_from {
+            for name in names.split(',') {
+                let Some(port) = port(name) else { continue };
+                let outcome = self.connect(name, SocketAddr::new(ip, port), reached).await;
+                if matches!(outcome, DialOutcome::Broke { .. }) {
+                    return outcome;
+                }
             }
         }
-        let (mut failed, mut rejected) = (None, None);
+
+        // Then resolve each name, and try each of its addresses.
+        let mut failed = None;
+        let mut rejected = None;
         for name in names.split(',') {
-            let addresses = self.resolve(name).await.unwrap_or_else(|why| {
-                failed = Some(DialOutcome::Failed(why));
-                Vec::new()
-            });
+            let addresses = match self.resolve(name).await {
+                Ok(addresses) => addresses,
+                Err(why) => {
+                    failed = Some(DialOutcome::Failed(why));
+                    continue;
+                }
+            };
             for address in addresses {
-                match self.carry(name, address, reached).await {
-                    end @ DialOutcome::Broke { .. } => return end,
+                match self.connect(name, address, reached).await {
+                    outcome @ DialOutcome::Broke { .. } => return outcome,
                     DialOutcome::Failed(why) => failed = Some(DialOutcome::Failed(why)),
                     DialOutcome::Rejected(rejection, text) => {
                         self.lane.counters.rejected.count(rejection);
@@ -254,9 +284,11 @@ impl<I: Inbox> Dialer<I> {
                 }
             }
         }
+
         if failed.is_some() {
             self.lane.counters.failed_dials.fetch_add(1, Relaxed);
         }
+
         // A rejected handshake causes a long backoff, so report the rejection only if none of the peer's
         // other addresses might still work.
         failed.or(rejected).unwrap_or_else(|| DialOutcome::Failed(format!("{names} has no addresses")))
@@ -272,12 +304,18 @@ impl<I: Inbox> Dialer<I> {
             Ok(Err(error)) => Err(format!("cannot look up {name}: {error}")),
             Err(_) => Err(format!("cannot look up {name} within {limit_ms} ms")),
         };
-        found.or_else(|why| self.last_good_address.get(name).map(|address| vec![address]).ok_or(why))
+
+        if found.is_err()
+            && let Some(address) = self.last_good_address.get(name)
+        {
+            return Ok(vec![address]);
+        }
+        found
     }
 
     /// Connects to one of a peer's addresses, and sends the queued frames over that connection until the
     /// stream ends.
-    async fn carry(&self, name: &str, address: SocketAddr, reached: &Reached) -> DialOutcome {
+    async fn connect(&self, name: &str, address: SocketAddr, reached: &Reached) -> DialOutcome {
         // The TLS handshake takes another round trip.
         let steps = if self.config.tls.is_some() { 2 } else { 1 };
         let limit = steps * Duration::from_millis(self.config.connect_timeout_ms);
@@ -286,32 +324,35 @@ impl<I: Inbox> Dialer<I> {
             Ok(Ok(connected)) => connected,
             Ok(Err(error)) => return DialOutcome::Failed(format!("{address}: {error}")),
             Err(_) => {
-                return DialOutcome::Failed(format!(
-                    "{address}: no connection within {} ms",
-                    limit.as_millis()
-                ));
+                let why = format!("{address}: no connection within {} ms", limit.as_millis());
+                return DialOutcome::Failed(why);
             }
         };
         self.lane.set_encrypted(is_encrypted);
+
         let _close = CloseOnDrop(&self.lane);
         let (sender, connection) = match http1::handshake(TokioIo::new(stream)).await {
             Ok(halves) => halves,
             Err(error) => return DialOutcome::Failed(format!("{address}: {error}")),
         };
-        let mut talk = pin!(self.talk(sender, name, address, reached));
+
         // Drive the stream and its connection in one task, so that messages do not cross threads.
+        let mut running = pin!(self.run_stream(sender, name, address, reached));
         tokio::select! {
             biased;
-            end = &mut talk => return end,
+            outcome = &mut running => return outcome,
             _ = connection => (),
         }
-        // The connection has ended, but the stream's future (`talk`) can still read data that arrived
-        // earlier, such as a rejection.
+
+        // The connection has ended, but the stream can still read data that arrived earlier, such as a
+        // rejection.
         self.lane.close();
-        talk.await
+        running.await
     }
 
-    async fn talk(
+    /// Performs the handshake on a new connection. If the peer accepts it, opens the lane and waits for the
+    /// stream to end. Meanwhile, the request's body sends the lane's frames.
+    async fn run_stream(
         &self,
         mut sender: http1::SendRequest<LaneBody>,
         name: &str,
@@ -326,8 +367,10 @@ impl<I: Inbox> Dialer<I> {
                 return DialOutcome::Failed(format!("{address}: no answer within {} ms", limit.as_millis()));
             }
         };
-        let is_ours = response.headers().contains_key(PROTOCOL);
-        if response.status() != StatusCode::OK || !is_ours {
+
+        // Another service at the address may respond with 200 too, but not with this header.
+        let is_balsa = response.headers().contains_key(PROTOCOL);
+        if response.status() != StatusCode::OK || !is_balsa {
             let outcome = rejection(response, self.local.cluster, limit).await;
             if let DialOutcome::Rejected(HandshakeRejection::Duplicate, text) = &outcome {
                 self.duplicate.record_rejection(text);
@@ -335,6 +378,8 @@ impl<I: Inbox> Dialer<I> {
             return outcome;
         }
 
+        // Set `reached` only after the inbox knows of the connection, because `run` then reports a
+        // disconnection.
         let since = Instant::now();
         self.last_good_address.set(name, address);
         self.lane.open();
@@ -351,14 +396,17 @@ impl<I: Inbox> Dialer<I> {
         DialOutcome::Broke { open_for: since.elapsed(), why }
     }
 
+    /// Builds the request that opens a stream: the handshake in its headers, and the lane as its body.
     fn request(&self, name: &str) -> Request<LaneBody> {
         // Stream numbers only need to increase within a process. The incarnation (a count of process starts)
         // orders streams across restarts.
         static STREAMS: AtomicU64 = AtomicU64::new(0);
+
         let keepalive = Duration::from_millis(self.config.keepalive_interval_ms);
         let mut request = Request::new(LaneBody::new(self.lane.clone(), keepalive));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_static(self.lane.kind.path());
+
         let headers = request.headers_mut();
         let hello = Hello {
             cluster: self.local.cluster,
@@ -369,8 +417,9 @@ impl<I: Inbox> Dialer<I> {
         };
         hello.write(headers);
         self.config.location.write(headers);
-        Claim { address: Some(&self.config.own_address), is_duplicate: self.duplicate.is_duplicate() }
-            .write(headers);
+        let claim =
+            Claim { address: Some(&self.config.own_address), is_duplicate: self.duplicate.is_duplicate() };
+        claim.write(headers);
         headers.insert(HOST, host_header(name));
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         request
@@ -396,23 +445,38 @@ impl<I: Inbox> Dialer<I> {
 
 /// Parses the port from `host:port`.
 fn port(name: &str) -> Option<u16> {
-    name.rsplit_once(':')?.1.parse().ok()
+    let (_, port) = name.rsplit_once(':')?;
+    port.parse().ok()
 }
 
+/// Returns whether a stream is open, and the comma-separated `names` include its name or socket address.
+fn is_listed(reached: &Reached, names: &str) -> bool {
+    let Some((reached_name, reached_address)) = reached.get() else { return false };
+    names.split(',').any(|name| name == reached_name || name.parse() == Ok(*reached_address))
+}
+
+/// Reads the reason and the text from a response that did not accept the stream.
 async fn rejection(response: Response<Incoming>, cluster: u64, limit: Duration) -> DialOutcome {
     let status = response.status();
     let named =
         response.headers().get(REJECTED).and_then(|name| HandshakeRejection::from_name(name.as_bytes()));
+
     // Acting on this node's removal is irreversible, so trust a "removed" rejection only if it comes from a
     // node of this cluster.
-    let of_cluster = response.headers().get(CLUSTER).is_some_and(|of| *of == hex(cluster));
-    let named = named.filter(|rejection| *rejection != HandshakeRejection::Removed || of_cluster);
+    let is_same_cluster = response.headers().get(CLUSTER).is_some_and(|id| *id == hex(cluster));
+    let reason = match named {
+        Some(HandshakeRejection::Removed) if !is_same_cluster => HandshakeRejection::Foreign,
+        Some(reason) => reason,
+        None => HandshakeRejection::Foreign,
+    };
+
+    // The text is only logged, so a body that cannot be read is no error.
     let body = Limited::new(response.into_body(), REJECTION_TEXT_BYTES_MAX).collect();
     let text = match timeout(limit, body).await {
         Ok(Ok(body)) => String::from_utf8_lossy(&body.to_bytes()).into_owned(),
         Ok(Err(_)) | Err(_) => String::new(),
     };
-    DialOutcome::Rejected(named.unwrap_or(HandshakeRejection::Foreign), format!("{status}: {text}"))
+    DialOutcome::Rejected(reason, format!("{status}: {text}"))
 }
 
 /// Waits for the peer's next inbound stream. Stays pending if the channel is closed, so that another branch

@@ -38,7 +38,9 @@ impl DuplicateState {
             return;
         }
 
-        if !self.rejected.send_replace(Some(Instant::now())).is_some_and(is_recent) {
+        // Log only the first of a series of rejections.
+        let previous = self.rejected.send_replace(Some(Instant::now()));
+        if !previous.is_some_and(is_recent) {
             tracing::error!(
                 response,
                 "this data directory is a copy of a member that is running at another address, and takes over only if that \

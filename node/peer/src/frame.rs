@@ -73,17 +73,18 @@ impl FrameBatch {
     /// Encodes the payloads as frames, in order.
     pub fn new(lane: LaneKind, payloads: impl IntoIterator<Item = Bytes>) -> FrameBatch {
         let mut batch = FrameBatch::default();
-        let mut small = BytesMut::new();
+        let mut buffer = BytesMut::new();
         for payload in payloads {
-            small.put_slice(&header(kind_of(lane), &payload));
+            buffer.put_slice(&header(kind_of(lane), &payload));
             if payload.len() <= COPY_BYTES_MAX {
-                small.put_slice(&payload);
+                buffer.put_slice(&payload);
             } else {
-                batch.push(small.split().freeze());
+                // A large payload becomes a segment of its own, after everything that is buffered so far.
+                batch.push(buffer.split().freeze());
                 batch.push(payload);
             }
         }
-        batch.push(small.freeze());
+        batch.push(buffer.freeze());
         batch
     }
 
@@ -102,13 +103,16 @@ impl FrameBatch {
     }
 }
 
+/// Encodes the header of a frame with this payload.
 fn header(kind: u8, payload: &[u8]) -> [u8; HEADER_BYTES] {
     let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
     assert!(length < u32::MAX, "a payload of {} bytes passed the queue's limit", payload.len());
+
     let mut header = [0; HEADER_BYTES];
     header[..4].copy_from_slice(&length.to_le_bytes());
     header[4] = kind;
     header[5] = FRAME_VERSION;
+
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&header[..8]), payload);
     header[8..].copy_from_slice(&checksum.to_le_bytes());
     header
@@ -134,6 +138,7 @@ impl Buf for FrameBatch {
     fn advance(&mut self, mut count: usize) {
         assert!(count <= self.remaining, "advance by {count} beyond {}", self.remaining);
         self.remaining -= count;
+
         while let Some(front) = self.segments.front_mut() {
             if count < front.len() {
                 front.advance(count);
@@ -180,6 +185,8 @@ impl Decoder {
         if let Some(error) = self.failed {
             return Err(error);
         }
+
+        // The next frame boundary is unknown after an error, so the error is final.
         self.try_feed(piece, payloads).inspect_err(|error| {
             self.failed = Some(*error);
             self.partial = BytesMut::new();
@@ -192,25 +199,32 @@ impl Decoder {
     }
 
     fn try_feed(&mut self, mut piece: Bytes, payloads: &mut Vec<Bytes>) -> Result<(), FrameError> {
-        if !self.partial.is_empty() && !self.complete_partial(&mut piece, payloads)? {
+        // Finish the frame that an earlier piece began.
+        if self.has_partial_frame() && !self.complete_partial(&mut piece, payloads)? {
             return Ok(());
         }
+
+        // Decode the frames that lie wholly within this piece, without buffering them.
         while piece.len() >= HEADER_BYTES {
             let header = self.parse(&piece)?;
             let end = HEADER_BYTES + header.length;
             if piece.len() < end {
                 break;
             }
+
             let frame = piece.split_to(end);
             verify(&frame, header)?;
             if header.kind != KIND_KEEPALIVE {
-                payloads.push(if header.length >= SHARE_BYTES_MIN {
+                let payload = if header.length >= SHARE_BYTES_MIN {
                     frame.slice(HEADER_BYTES..)
                 } else {
                     Bytes::copy_from_slice(&frame[HEADER_BYTES..])
-                });
+                };
+                payloads.push(payload);
             }
         }
+
+        // Buffer the start of the next frame. Its header is checked before its payload gets any memory.
         if !piece.is_empty() {
             self.append(&mut piece, HEADER_BYTES);
             if self.partial.len() >= HEADER_BYTES {
@@ -227,12 +241,14 @@ impl Decoder {
         if self.partial.len() < HEADER_BYTES {
             return Ok(false);
         }
+
         let header = self.parse(&self.partial)?;
         let end = HEADER_BYTES + header.length;
         self.append(piece, end);
         if self.partial.len() < end {
             return Ok(false);
         }
+
         let frame = std::mem::take(&mut self.partial).freeze();
         verify(&frame, header)?;
         if header.kind != KIND_KEEPALIVE {
@@ -250,20 +266,28 @@ impl Decoder {
         self.partial.put_slice(&piece.split_to(take));
     }
 
+    /// Parses and validates the header at the start of `bytes`. The checksum is verified later, when the
+    /// payload has arrived.
     fn parse(&self, bytes: &[u8]) -> Result<Header, FrameError> {
         let mut bytes = &bytes[..HEADER_BYTES];
         let length = bytes.get_u32_le() as usize;
-        let (kind, version, reserved) = (bytes.get_u8(), bytes.get_u8(), bytes.get_u16_le());
-        let known = kind == self.kind || (kind == KIND_KEEPALIVE && length == 0);
-        if !known || version != FRAME_VERSION || reserved != 0 {
+        let kind = bytes.get_u8();
+        let version = bytes.get_u8();
+        let reserved = bytes.get_u16_le();
+        let checksum = bytes.get_u32_le();
+
+        let is_known_kind = kind == self.kind || (kind == KIND_KEEPALIVE && length == 0);
+        if !is_known_kind || version != FRAME_VERSION || reserved != 0 {
             return Err(FrameError::Unknown { kind, version });
         }
         if length > self.frame_bytes_max {
             return Err(FrameError::TooLarge { length, max: self.frame_bytes_max });
         }
-        Ok(Header { kind, length, checksum: bytes.get_u32_le() })
+        Ok(Header { kind, length, checksum })
     }
 }
+
+/// Verifies the checksum of a complete frame.
 
 fn verify(frame: &[u8], header: Header) -> Result<(), FrameError> {
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&frame[..8]), &frame[HEADER_BYTES..]);

@@ -231,6 +231,8 @@ impl Hello {
             incarnation: number(headers, &INCARNATION, 10)?,
             stream: number(headers, &STREAM, 10)?,
         };
+
+        // Node IDs mean something only within a cluster, so the cluster is checked first.
         let Some(local) = local else {
             return Err((HandshakeRejection::NotReady, "this node does not belong to a cluster yet".into()));
         };
@@ -238,23 +240,20 @@ impl Hello {
             let text = format!("this node belongs to cluster {:x}, not {:x}", local.cluster, hello.cluster);
             return Err((HandshakeRejection::Cluster, text));
         }
+
+        // A removed sender must learn of its removal, whichever member it meant to dial.
         if was_removed(hello.from) {
-            return Err((
-                HandshakeRejection::Removed,
-                format!("{} was removed from this cluster", hello.from),
-            ));
+            let text = format!("{} was removed from this cluster", hello.from);
+            return Err((HandshakeRejection::Removed, text));
         }
+
         if hello.to != local.node {
-            return Err((
-                HandshakeRejection::Receiver,
-                format!("this node is {}, not {}", local.node, hello.to),
-            ));
+            let text = format!("this node is {}, not {}", local.node, hello.to);
+            return Err((HandshakeRejection::Receiver, text));
         }
         if hello.from == local.node {
-            return Err((
-                HandshakeRejection::Itself,
-                format!("the sender {} is this node itself", hello.from),
-            ));
+            let text = format!("the sender {} is this node itself", hello.from);
+            return Err((HandshakeRejection::Itself, text));
         }
         Ok(hello)
     }
@@ -278,15 +277,17 @@ pub(super) fn hex(id: u64) -> HeaderValue {
     HeaderValue::from_str(&text).unwrap_or_else(|_| unreachable!("{text} is visible ASCII"))
 }
 
+/// Parses a required header that consists only of digits in `radix`.
 fn number(headers: &HeaderMap, name: &HeaderName, radix: u32) -> Result<u64, (HandshakeRejection, String)> {
-    headers
-        .get(name)
-        .and_then(|value| value.to_str().ok())
-        .filter(|text| !text.starts_with('+'))
-        .and_then(|text| u64::from_str_radix(text, radix).ok())
-        .ok_or_else(|| {
-            (HandshakeRejection::Malformed, format!("the header {name} is missing or not a number"))
-        })
+    // `from_str_radix` would also accept a leading plus sign.
+    if let Some(value) = headers.get(name)
+        && let Ok(text) = value.to_str()
+        && !text.starts_with('+')
+        && let Ok(number) = u64::from_str_radix(text, radix)
+    {
+        return Ok(number);
+    }
+    Err((HandshakeRejection::Malformed, format!("the header {name} is missing or not a number")))
 }
 
 #[cfg(test)]

@@ -27,11 +27,12 @@ pub struct Closed;
 pub struct PeerHub {
     /// The send queues (lanes) of each peer, sorted by node ID. Senders read this list without locking.
     routes: ArcSwap<Vec<Route>>,
-    /// The peers and their dialer tasks. A std `Mutex` suffices because it is never held across an await.
+    /// The peers and their dialer tasks. A blocking mutex suffices because it is never held across an await.
     peers: Mutex<Peers>,
     inbound: Inbound,
     config: Arc<PeerConfig>,
     local: LocalIdentity,
+    /// Starts the two dialers of a peer. The closure hides the type of the inbox.
     spawn: Box<dyn Fn(Target) -> [DialerTask; 2] + Send + Sync>,
 }
 
@@ -46,6 +47,7 @@ struct Peers {
     leaving: BTreeMap<NodeId, [DialerTask; 2]>,
 }
 
+/// The send queues of one peer.
 #[derive(Clone)]
 struct Route {
     node: NodeId,
@@ -61,9 +63,11 @@ struct Peer {
     tasks: [DialerTask; 2],
 }
 
+/// The inputs for starting a peer's dialers.
 struct Target {
     route: Route,
     address: watch::Receiver<String>,
+    /// The dialers from when the node was last a peer, if they may still be running.
     leaving: Option<[DialerTask; 2]>,
 }
 
@@ -92,14 +96,19 @@ impl PeerHub {
     ) -> PeerHub {
         let duplicate = DuplicateState::new();
         let config = Arc::new(config);
+
         let spawn = {
-            let (config, inbound) = (config.clone(), inbound.clone());
+            let config = config.clone();
+            let inbound = inbound.clone();
             move |target: Target| {
                 let last_good_address = LastGoodAddress::default();
                 let Route { node, message, bulk } = target.route;
-                let [message_before, bulk_before] =
-                    target.leaving.map_or([None, None], |tasks| tasks.map(Some));
-                [(message, message_before), (bulk, bulk_before)].map(|(lane, before)| {
+                let [previous_message, previous_bulk] = match target.leaving {
+                    Some(tasks) => tasks.map(Some),
+                    None => [None, None],
+                };
+
+                [(message, previous_message), (bulk, previous_bulk)].map(|(lane, previous_task)| {
                     let dialer = Dialer {
                         config: config.clone(),
                         local,
@@ -110,17 +119,20 @@ impl PeerHub {
                         last_good_address: last_good_address.clone(),
                         duplicate: duplicate.clone(),
                     };
-                    let (address, arrivals) = (target.address.clone(), inbound.arrivals(node));
+                    let address = target.address.clone();
+                    let arrivals = inbound.arrivals(node);
+
                     runtime.spawn(async move {
-                        if let Some(before) = before {
+                        if let Some(previous_task) = previous_task {
                             // Wait for the peer's previous dialer task to exit, and ignore its result.
-                            let _ = before.await;
+                            let _ = previous_task.await;
                         }
                         dialer.run(address, arrivals).await;
                     })
                 })
             }
         };
+
         PeerHub {
             routes: ArcSwap::default(),
             peers: Mutex::default(),
@@ -137,46 +149,58 @@ impl PeerHub {
     pub fn set_peers(&self, wanted: Vec<(NodeId, String)>) {
         let mut wanted: BTreeMap<NodeId, String> = wanted.into_iter().collect();
         wanted.remove(&self.local.node);
+
         let mut peers = self.peers.lock();
         let Peers { current, leaving } = &mut *peers;
+
+        // Drop the peers that are no longer wanted. That closes their address channels, so their dialers
+        // exit.
         leaving.retain(|_, tasks| !tasks.iter().all(JoinHandle::is_finished));
         for (node, peer) in current.extract_if(.., |node, _| !wanted.contains_key(node)) {
             self.inbound.forget(node);
             leaving.insert(node, peer.tasks);
         }
+
+        // Tell the dialers of known peers about changed addresses, and create send queues for new peers.
         let mut arriving = Vec::new();
         for (node, address) in wanted {
             if let Some(peer) = current.get(&node) {
-                peer.address.send_if_modified(|current| {
-                    let changed = *current != address;
-                    *current = address;
+                peer.address.send_if_modified(|published| {
+                    let changed = *published != address;
+                    *published = address;
                     changed
                 });
-                continue;
+            } else {
+                arriving.push((self.new_route(node), address));
             }
-            let config = &self.config;
-            let lane = |kind, bytes_max| {
-                Arc::new(Lane::new(kind, bytes_max, config.request_queue_bytes_max, config.frame_bytes_max))
-            };
-            let route = Route {
-                node,
-                message: lane(LaneKind::Message, config.message_queue_bytes_max),
-                bulk: lane(LaneKind::Bulk, config.bulk_queue_bytes_max),
-            };
-            arriving.push((route, address));
         }
+
         // Publish the peers' send queues before starting the dialers, so that a peer reported as connected
         // can always be sent to.
-        let staying = current.values().map(|peer| &peer.route);
-        let mut routes: Vec<Route> =
-            staying.chain(arriving.iter().map(|(route, _)| route)).cloned().collect();
+        let old_routes = current.values().map(|peer| &peer.route);
+        let new_routes = arriving.iter().map(|(route, _)| route);
+        let mut routes: Vec<Route> = old_routes.chain(new_routes).cloned().collect();
         routes.sort_unstable_by_key(|route| route.node);
         self.routes.store(Arc::new(routes));
+
         for (route, address) in arriving {
             let (address, receiver) = watch::channel(address);
             let leaving = leaving.remove(&route.node);
             let tasks = (self.spawn)(Target { route: route.clone(), address: receiver, leaving });
             current.insert(route.node, Peer { route, address, tasks });
+        }
+    }
+
+    /// Creates the send queues for a new peer. They stay closed until its streams are accepted.
+    fn new_route(&self, node: NodeId) -> Route {
+        let config = &self.config;
+        let lane = |kind, bytes_max| {
+            Arc::new(Lane::new(kind, bytes_max, config.request_queue_bytes_max, config.frame_bytes_max))
+        };
+        Route {
+            node,
+            message: lane(LaneKind::Message, config.message_queue_bytes_max),
+            bulk: lane(LaneKind::Bulk, config.bulk_queue_bytes_max),
         }
     }
 
@@ -212,6 +236,7 @@ impl PeerHub {
         to: NodeId,
         frame: Bytes,
     ) -> impl Future<Output = Result<(), Closed>> + Send + 'static + use<> {
+        // Look up the lane first, so that the future does not borrow the hub.
         let routes = self.routes.load();
         let found = routes.binary_search_by_key(&to, |route| route.node);
         let lane = found.ok().map(|at| routes[at].bulk.clone());
@@ -240,16 +265,17 @@ impl PeerHub {
             (stats.received_frames, stats.received_bytes) = self.inbound.received(node, lane.kind);
             stats
         };
-        peers
-            .current
-            .iter()
-            .map(|(&node, peer)| PeerStats {
+
+        let mut stats = Vec::with_capacity(peers.current.len());
+        for (&node, peer) in &peers.current {
+            stats.push(PeerStats {
                 node,
                 address: peer.address.borrow().clone(),
                 message: lane_stats(node, &peer.route.message),
                 bulk: lane_stats(node, &peer.route.bulk),
-            })
-            .collect()
+            });
+        }
+        stats
     }
 }
 
@@ -257,10 +283,13 @@ impl Drop for PeerHub {
     fn drop(&mut self) {
         let mut peers = self.peers.lock();
         let Peers { current, leaving } = std::mem::take(&mut *peers);
+
         // Abort the dialers instead of letting them report disconnections: the engine is gone, so reporting
         // could block forever.
         let tasks = current.into_values().map(|peer| peer.tasks).chain(leaving.into_values());
-        tasks.flatten().for_each(|task| task.abort());
+        for task in tasks.flatten() {
+            task.abort();
+        }
     }
 }
 

@@ -34,7 +34,7 @@ pub struct Inbound(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    // A std `Mutex` suffices: it is locked once per inbound stream rather than per frame, and never held
+    // A blocking mutex suffices: it is locked once per inbound stream rather than per frame, and never held
     // across an await.
     state: Mutex<State>,
     counters: Counters,
@@ -54,6 +54,7 @@ struct State {
     removed: BTreeSet<NodeId>,
 }
 
+/// An open inbound stream.
 #[derive(Debug)]
 struct Session {
     /// The sender's incarnation (count of process starts) and the stream's number. The stream with the
@@ -62,8 +63,10 @@ struct Session {
     source: IpAddr,
     /// The sender's advertised address.
     address: Option<String>,
+    /// Whether the stream has been cancelled. It stays registered until it has stopped.
     superseded: bool,
     cancel: Arc<Notify>,
+    /// The lock that a stream holds while it delivers frames. Its successors on the same lane share it.
     delivering: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -76,6 +79,7 @@ pub(super) struct Arrival {
     pub(super) from: Option<IpAddr>,
 }
 
+/// The information about a sending node that outlives its streams.
 #[derive(Debug, Default)]
 struct Sender {
     arrivals: watch::Sender<Arrival>,
@@ -163,7 +167,8 @@ impl Inbound {
     /// Returns the addresses of the connected and the rejected process, if two processes use the ID `node`.
     pub fn duplicate_of(&self, node: NodeId) -> Option<(String, String)> {
         let overlap = self.lock().senders.get(&node)?.current_overlap()?;
-        (overlap.last - overlap.first >= DUPLICATE_TIME).then_some(overlap.processes)
+        let has_lasted = overlap.last - overlap.first >= DUPLICATE_TIME;
+        has_lasted.then_some(overlap.processes)
     }
 
     /// Returns the location that `node` named in its newest stream.
@@ -210,14 +215,18 @@ impl Inbound {
         let mut state = self.lock();
         state.check_precedence(hello, claim, lane, from)?;
 
-        for other in LaneKind::ALL {
-            let Some(session) = state.sessions.get_mut(&(hello.from, other)) else { continue };
-            if !session.superseded && (other == lane || session.age.0 < age.0) {
+        // The stream replaces its predecessor on the same lane, and all streams of an earlier process.
+        for open_lane in LaneKind::ALL {
+            let Some(session) = state.sessions.get_mut(&(hello.from, open_lane)) else { continue };
+            let (open_incarnation, _) = session.age;
+            let is_replaced = open_lane == lane || open_incarnation < hello.incarnation;
+            if is_replaced && !session.superseded {
                 session.superseded = true;
                 session.cancel.notify_one();
                 self.0.counters.superseded.fetch_add(1, Relaxed);
             }
         }
+
         // Share the lock that the sender's older stream holds while it delivers frames, so that the new
         // stream waits until the older one has stopped.
         let older = state.sessions.get(&(hello.from, lane));
@@ -232,6 +241,9 @@ impl Inbound {
             delivering: delivering.clone(),
         };
         state.sessions.insert((hello.from, lane), session);
+
+        // Wake this node's dialers for the sender, which is evidently up. Frames of a sender beyond
+        // `SENDERS_MAX` go to counters that nothing reads.
         let received = match state.sender(hello.from) {
             Some(sender) => {
                 sender.arrivals.send_modify(|arrival| {
@@ -241,6 +253,7 @@ impl Inbound {
             }
             None => Arc::default(),
         };
+
         self.0.counters.accepted.fetch_add(1, Relaxed);
         Ok(Admission { inbound: self.clone(), from: hello.from, lane, age, cancel, delivering, received })
     }
@@ -255,10 +268,9 @@ impl Inbound {
     /// Returns the number of frames and bytes received from `node` on `lane`.
     pub(super) fn received(&self, node: NodeId, lane: LaneKind) -> (u64, u64) {
         let state = self.lock();
-        state.senders.get(&node).map_or((0, 0), |sender| {
-            let received = &sender.received[lane as usize];
-            (received.frames.load(Relaxed), received.bytes.load(Relaxed))
-        })
+        let Some(sender) = state.senders.get(&node) else { return (0, 0) };
+        let received = &sender.received[lane as usize];
+        (received.frames.load(Relaxed), received.bytes.load(Relaxed))
     }
 
     /// Drops a former peer's counters, and cancels its inbound streams. The former peer may still open new
@@ -268,8 +280,9 @@ impl Inbound {
         state.senders.remove(&node);
         for lane in LaneKind::ALL {
             if let Some(session) = state.sessions.get_mut(&(node, lane))
-                && !std::mem::replace(&mut session.superseded, true)
+                && !session.superseded
             {
+                session.superseded = true;
                 session.cancel.notify_one();
             }
         }
@@ -311,6 +324,8 @@ impl State {
                 (connected, describe_process(claim.address, source))
             };
 
+            // A process at another address runs on a copy of the data. The connected one keeps its place,
+            // whichever was started later.
             if let (Some(original), Some(address)) = (&open.address, claim.address)
                 && original != address
             {
@@ -334,15 +349,15 @@ impl State {
             }
         }
 
+        // A known duplicate stays out even while the original is not connected to this node.
         if claim.is_duplicate {
-            return Err((
-                HandshakeRejection::NotReady,
-                format!("the other process of {node} may still return"),
-            ));
+            let text = format!("the other process of {node} may still return");
+            return Err((HandshakeRejection::NotReady, text));
         }
         Ok(())
     }
 
+    /// Records that a process of `node` was rejected while another was connected.
     fn note_overlap(&mut self, node: NodeId, processes: (String, String)) {
         let Some(sender) = self.senders.get_mut(&node) else { return };
         let last = Instant::now();
@@ -350,6 +365,7 @@ impl State {
         sender.overlap = Some(Overlap { first, last, processes });
     }
 
+    /// Returns the record of `node`, and creates it unless there are already [`SENDERS_MAX`].
     fn sender(&mut self, node: NodeId) -> Option<&Sender> {
         if self.senders.len() >= SENDERS_MAX && !self.senders.contains_key(&node) {
             return None;
@@ -373,7 +389,10 @@ impl Admission {
 impl Drop for Admission {
     fn drop(&mut self) {
         let mut state = self.inbound.lock();
+
+        // A newer stream may have taken over the entry.
         let key = (self.from, self.lane);
+
         if state.sessions.get(&key).is_some_and(|session| session.age == self.age) {
             state.sessions.remove(&key);
         }

@@ -28,9 +28,10 @@ pub(super) struct Lane {
     bytes_max: usize,
     request_bytes_max: usize,
     frame_bytes_max: usize,
-    // A std `Mutex` suffices: it is held briefly, and never across an await.
+    // A blocking mutex suffices: it is held briefly, and never across an await.
     queue: Mutex<Queue>,
-    room: Notify,
+    /// Wakes the senders that wait for queue space, when frames leave the queue or the lane closes.
+    space_freed: Notify,
     pub(super) counters: LaneCounters,
     /// Whether the most recent connection used TLS.
     is_encrypted: AtomicBool,
@@ -99,7 +100,7 @@ impl Lane {
             request_bytes_max,
             frame_bytes_max,
             queue: Mutex::default(),
-            room: Notify::new(),
+            space_freed: Notify::new(),
             counters: LaneCounters::default(),
             is_encrypted: AtomicBool::new(false),
         }
@@ -118,8 +119,10 @@ impl Lane {
     /// oversized frame is dropped but counts as consumed, because retrying it cannot succeed. Never blocks.
     pub(super) fn push_requests(&self, frames: Vec<Bytes>) -> usize {
         let count = frames.len();
+        let mut consumed = 0;
+        let mut too_large = 0;
+
         let mut queue = self.lock();
-        let (mut taken, mut too_large) = (0, 0);
         if queue.open {
             for frame in frames {
                 if frame.len() > self.frame_bytes_max {
@@ -129,12 +132,13 @@ impl Lane {
                 } else {
                     queue.requests.push(frame);
                 }
-                taken += 1;
+                consumed += 1;
             }
         }
         wake_writer(queue);
-        self.count_dropped(count - taken + too_large);
-        taken
+
+        self.count_dropped(count - consumed + too_large);
+        consumed
     }
 
     /// Queues a frame for sending to the peer, waiting while the queue is full. Fails if the current stream
@@ -144,8 +148,9 @@ impl Lane {
         let mut frames = vec![frame];
         loop {
             // Register for the free-space notification before checking the queue, to avoid a lost wakeup.
-            let mut room = std::pin::pin!(self.room.notified());
-            room.as_mut().enable();
+            let mut space_freed = std::pin::pin!(self.space_freed.notified());
+            space_freed.as_mut().enable();
+
             match self.offer(frames, Some(generation)) {
                 Ok(()) => return Ok(()),
                 Err((Rejected::Full, given_back)) => frames = given_back,
@@ -154,24 +159,34 @@ impl Lane {
                     return Err(rejected);
                 }
             }
-            room.await;
+            space_freed.await;
         }
     }
 
+    /// Queues all of the frames, or returns them with the reason why not. If `generation` is given, only that
+    /// stream may carry them.
     fn offer(&self, frames: Vec<Bytes>, generation: Option<u64>) -> Result<(), (Rejected, Vec<Bytes>)> {
         let added: usize = frames.iter().map(cost).sum();
         let mut queue = self.lock();
-        if !queue.open || generation.is_some_and(|generation| generation != queue.generation) {
+
+        let is_other_stream = generation.is_some_and(|generation| generation != queue.generation);
+        if !queue.open || is_other_stream {
             return Err((Rejected::NotConnected, frames));
         }
         if frames.iter().any(|frame| frame.len() > self.frame_bytes_max) {
             return Err((Rejected::TooLarge, frames));
         }
-        let alone = queue.frames.frames.is_empty() && frames.len() == 1;
-        if queue.frames.cost_bytes + added > self.bytes_max && !alone {
+
+        // An empty queue accepts any single frame, because its overhead could otherwise keep the largest
+        // frame out forever.
+        let is_alone = queue.frames.frames.is_empty() && frames.len() == 1;
+        if queue.frames.cost_bytes + added > self.bytes_max && !is_alone {
             return Err((Rejected::Full, frames));
         }
-        frames.into_iter().for_each(|frame| queue.frames.push(frame));
+
+        for frame in frames {
+            queue.frames.push(frame);
+        }
         wake_writer(queue);
         Ok(())
     }
@@ -190,14 +205,16 @@ impl Lane {
 
     /// Closes the send queue (lane), and drops the queued frames. Returns whether the lane was open.
     pub(super) fn close(&self) -> bool {
-        let (was_open, dropped) = {
-            let mut queue = self.lock();
-            queue.writer = None;
-            let dropped = [std::mem::take(&mut queue.frames), std::mem::take(&mut queue.requests)];
-            (std::mem::take(&mut queue.open), dropped)
-        };
-        self.count_dropped(dropped.iter().map(|waiting| waiting.frames.len()).sum());
-        self.room.notify_waiters();
+        // Take the frames out, so that they are freed after the lock is released.
+        let mut queue = self.lock();
+        queue.writer = None;
+        let messages = std::mem::take(&mut queue.frames);
+        let requests = std::mem::take(&mut queue.requests);
+        let was_open = std::mem::take(&mut queue.open);
+        drop(queue);
+
+        self.count_dropped(messages.frames.len() + requests.frames.len());
+        self.space_freed.notify_waiters();
         was_open
     }
 
@@ -207,18 +224,19 @@ impl Lane {
         let taken = {
             let mut queue = self.lock();
             if queue.frames.frames.is_empty() && queue.requests.frames.is_empty() {
-                match &queue.writer {
-                    Some(writer) if writer.will_wake(cx.waker()) => (),
-                    _ => queue.writer = Some(cx.waker().clone()),
+                let is_registered = queue.writer.as_ref().is_some_and(|writer| writer.will_wake(cx.waker()));
+                if !is_registered {
+                    queue.writer = Some(cx.waker().clone());
                 }
                 return Poll::Pending;
             }
             queue.take(bytes_max)
         };
+
         let bytes: usize = taken.iter().map(Bytes::len).sum();
         self.counters.sent_frames.fetch_add(taken.len() as u64, Relaxed);
         self.counters.sent_bytes.fetch_add(bytes as u64, Relaxed);
-        self.room.notify_waiters();
+        self.space_freed.notify_waiters();
         Poll::Ready(taken)
     }
 
@@ -235,6 +253,7 @@ impl Lane {
             let queue = self.lock();
             (queue.open, queue.frames.cost_bytes + queue.requests.cost_bytes)
         };
+
         let counters = &self.counters;
         LaneStats {
             connected,
@@ -246,6 +265,7 @@ impl Lane {
             connects: counters.connects.load(Relaxed),
             failed_dials: counters.failed_dials.load(Relaxed),
             rejected: counters.rejected.snapshot(),
+            // The hub fills these in from the receiving side.
             received_frames: 0,
             received_bytes: 0,
         }
@@ -260,10 +280,12 @@ impl Queue {
     /// Dequeues about `bytes_max` bytes of frames. The message queue and the request queue each contribute at
     /// least one frame, unless empty.
     fn take(&mut self, bytes_max: usize) -> VecDeque<Bytes> {
-        let before = self.frames.cost_bytes;
+        // Messages go first, and requests get the space that remains.
+        let bytes_before = self.frames.cost_bytes;
         let mut taken = self.frames.take(bytes_max);
-        let left = bytes_max.saturating_sub(before - self.frames.cost_bytes);
-        taken.append(&mut self.requests.take(left));
+        let taken_bytes = bytes_before - self.frames.cost_bytes;
+
+        taken.append(&mut self.requests.take(bytes_max.saturating_sub(taken_bytes)));
         taken
     }
 }
@@ -281,6 +303,7 @@ impl FrameQueue {
             self.cost_bytes = 0;
             return std::mem::take(&mut self.frames);
         }
+
         let mut taken = VecDeque::new();
         let mut taken_bytes = 0;
         while let Some(frame) = self.frames.pop_front() {

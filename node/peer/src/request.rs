@@ -59,6 +59,8 @@ pub async fn send<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
         Ok((status, body.map_err(HttpError::Body)?.to_bytes()))
     });
+
+    // hyper performs no I/O for the request unless its connection is polled too.
     tokio::select! {
         biased;
         result = &mut exchange => result,
@@ -70,15 +72,16 @@ pub async fn send<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
 /// Connects to the first reachable IP address of a host. Each address gets an equal share of the timeout, so
 /// that a dead address cannot use up the whole timeout.
 async fn connect(address: &str, tls: Option<&PeerTls>, timeout: Duration) -> io::Result<Stream> {
-    let found = crate::resolve::resolve(address).await?;
-    let share = timeout / u32::try_from(found.len()).unwrap_or(u32::MAX).max(1);
-    let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no addresses");
-    for candidate in found {
+    let candidates = crate::resolve::resolve(address).await?;
+    let share = timeout / u32::try_from(candidates.len()).unwrap_or(u32::MAX).max(1);
+
+    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the name has no addresses");
+    for candidate in candidates {
         match tokio::time::timeout(share, balsa_tls::connect(candidate, tls)).await {
             Ok(Ok((stream, _))) => return Ok(stream),
-            Ok(Err(error)) => failed = error,
-            Err(_) => failed = io::ErrorKind::TimedOut.into(),
+            Ok(Err(error)) => last_error = error,
+            Err(_) => last_error = io::ErrorKind::TimedOut.into(),
         }
     }
-    Err(failed)
+    Err(last_error)
 }

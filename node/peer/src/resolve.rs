@@ -26,10 +26,13 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     let Some((host, port)) = host_and_port(address) else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{address} is not HOST:PORT")));
     };
+
+    // Without a configured name server, fall back to the C library, whose lookup blocks.
     let Some(resolver) = system() else {
         let host = host.to_owned();
         return tokio::task::spawn_blocking(move || balsa_sys::lookup_host(&host, port)).await?;
     };
+
     let found = resolver.lookup_ip(host).await.map_err(io::Error::other)?;
     Ok(found.iter().map(|ip: IpAddr| SocketAddr::new(ip, port)).collect())
 }

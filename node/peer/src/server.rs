@@ -13,6 +13,7 @@ use super::handshake::{
 };
 use super::inbound::Admission;
 use super::{Inbound, Inbox, InvalidFrame, LaneKind, LocalIdentity, Location, PeerConfig};
+use balsa_raft::NodeId;
 use balsa_tls::Accepted;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Either, Full, Limited};
@@ -66,43 +67,49 @@ pub async fn serve_peers<I: Inbox>(
     inbound: Inbound,
     shutdown: impl Future<Output = ()>,
 ) {
-    let slots = Arc::new(Semaphore::new(config.inbound_connections_max));
+    let permits = Arc::new(Semaphore::new(config.inbound_connections_max));
     let server = Arc::new(Server { config, identity, inbox, inbound });
     let mut connections = JoinSet::new();
     let mut unverified = UnverifiedConnections::default();
     let mut shutdown = pin!(shutdown);
+
     loop {
         let accepted = tokio::select! {
             () = &mut shutdown => break,
             Some(_) = connections.join_next() => continue,
             accepted = listener.accept() => accepted,
         };
-        match accepted {
-            Ok((stream, from)) => {
-                if slots.available_permits() == 0 {
-                    server.inbound.counters().over_limit.fetch_add(1, Relaxed);
-                    if !unverified.close_oldest() {
-                        continue;
-                    }
-                    // Yield so that accepted connections can start their handshakes. Otherwise, a flood of
-                    // new connections would evict each one before it could authenticate.
-                    tokio::task::yield_now().await;
-                }
-                let (slot, server) = (slots.clone().acquire_owned().await, server.clone());
-                unverified.add(|guard| {
-                    connections.spawn(async move {
-                        let _slot = slot;
-                        let _open = server.inbound.connection();
-                        server.connection(stream, from.ip().to_canonical(), guard).await;
-                    })
-                });
-            }
+        let (stream, from) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 warn!(%error, "cannot accept a peer connection");
                 sleep(ACCEPT_PAUSE).await;
+                continue;
             }
+        };
+
+        // At the limit, evict an unauthenticated connection. If there is none, drop the new one.
+        if permits.available_permits() == 0 {
+            server.inbound.counters().over_limit.fetch_add(1, Relaxed);
+            if !unverified.close_oldest() {
+                continue;
+            }
+            // Yield so that accepted connections can start their handshakes. Otherwise, a flood of new
+            // connections would evict each one before it could authenticate.
+            tokio::task::yield_now().await;
         }
+
+        let permit = permits.clone().acquire_owned().await;
+        let server = server.clone();
+        unverified.add(|guard| {
+            connections.spawn(async move {
+                let _permit = permit;
+                let _open = server.inbound.connection();
+                server.connection(stream, from.ip().to_canonical(), guard).await;
+            })
+        });
     }
+
     connections.shutdown().await;
 }
 
@@ -116,6 +123,7 @@ struct UnverifiedConnections(VecDeque<(Weak<()>, AbortHandle)>);
 type UnverifiedGuard = Arc<()>;
 
 impl UnverifiedConnections {
+    /// Calls `spawn` with a new guard, and tracks the task that it starts for as long as the guard lives.
     fn add(&mut self, spawn: impl FnOnce(UnverifiedGuard) -> AbortHandle) {
         self.0.retain(|(guard, _)| guard.strong_count() > 0);
         let guard = UnverifiedGuard::default();
@@ -125,8 +133,13 @@ impl UnverifiedConnections {
     /// Closes the oldest connection that has not passed the cluster key check. Returns `false` if there is
     /// none.
     fn close_oldest(&mut self) -> bool {
-        let mut oldest_first = std::iter::from_fn(|| self.0.pop_front());
-        oldest_first.find(|(guard, _)| guard.strong_count() > 0).map(|(_, task)| task.abort()).is_some()
+        while let Some((guard, task)) = self.0.pop_front() {
+            if guard.strong_count() > 0 {
+                task.abort();
+                return true;
+            }
+        }
+        false
     }
 }
 
@@ -153,6 +166,7 @@ enum StreamEnd {
 }
 
 impl<I: Inbox> Server<I> {
+    /// Serves one connection, which carries either a single request or a stream.
     async fn connection(&self, stream: TcpStream, from: IpAddr, guard: UnverifiedGuard) {
         let limit = Duration::from_millis(self.config.request_timeout_ms);
         let Accepted { stream, lacks_key } =
@@ -165,7 +179,12 @@ impl<I: Inbox> Server<I> {
                 Ok(Err(error)) => return debug!(%from, %error, "a peer connection broke at once"),
                 Err(_) => return debug!(%from, "a peer connection sent nothing"),
             };
+
+        // Dropping the guard protects the connection from eviction, so only one without the key keeps it.
         let _guard = lacks_key.then_some(guard);
+
+        // The HTTP handler must return for the response to be sent, so it hands an accepted stream over to
+        // this function, which reads the frames.
         let (hand_over, mut accepted) = mpsc::channel(1);
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
@@ -181,10 +200,18 @@ impl<I: Inbox> Server<I> {
             Some(stream) = accepted.recv() => stream,
             _ = &mut connection => return,
         };
-        let (from, lane) = (stream.admission.from, stream.admission.lane.name());
-        debug!(peer = %from, lane, "accepted a peer's stream");
+
+        let peer = stream.admission.from;
+        let lane = stream.admission.lane.name();
+        debug!(%peer, lane, "accepted a peer's stream");
+        let end = self.receive(connection, stream).await;
+        self.record_end(peer, lane, end);
+    }
+
+    /// Logs and counts the end of a stream from the peer `from`.
+    fn record_end(&self, from: NodeId, lane: &str, end: StreamEnd) {
         let counters = self.inbound.counters();
-        match self.receive(connection, stream).await {
+        match end {
             StreamEnd::Closed => debug!(peer = %from, lane, "a peer's stream ended"),
             StreamEnd::Superseded => {
                 debug!(peer = %from, lane, "a peer's stream was replaced by a newer one, or the node is no longer a peer")
@@ -204,6 +231,7 @@ impl<I: Inbox> Server<I> {
         }
     }
 
+    /// Routes a request to its handler, and turns a rejection into a response.
     async fn respond(
         &self,
         request: Request<Incoming>,
@@ -223,17 +251,26 @@ impl<I: Inbox> Server<I> {
             },
             _ => Ok(not_found()),
         };
-        Ok(response.unwrap_or_else(|(rejection, text)| {
-            self.inbound.counters().rejected.count(rejection);
-            debug!(reason = rejection.name(), text, "refused a peer");
-            let mut response = rejected(rejection, &text);
-            if let Some(local) = *self.identity.borrow() {
-                response.headers_mut().insert(CLUSTER, hex(local.cluster));
-            }
-            response
-        }))
+        Ok(response.unwrap_or_else(|(rejection, text)| self.reject(rejection, &text)))
     }
 
+    /// Counts and logs a rejection, and builds its response.
+    fn reject(&self, rejection: HandshakeRejection, text: &str) -> PeerResponse {
+        self.inbound.counters().rejected.count(rejection);
+        debug!(reason = rejection.name(), text, "refused a peer");
+
+        let mut response = problem(rejection.status(), rejection.name(), text);
+        response.headers_mut().insert(REJECTED, HeaderValue::from_static(rejection.name()));
+
+        // A dialer believes that it was removed only if a node of its own cluster says so.
+        if let Some(local) = *self.identity.borrow() {
+            response.headers_mut().insert(CLUSTER, hex(local.cluster));
+        }
+        response
+    }
+
+    /// Checks a stream's handshake, hands the stream over for delivery, and starts the response of
+    /// keepalives.
     fn stream(
         &self,
         lane: LaneKind,
@@ -243,27 +280,37 @@ impl<I: Inbox> Server<I> {
     ) -> Result<PeerResponse, (HandshakeRejection, String)> {
         let local = *self.identity.borrow();
         let claim = Claim::read(request.headers());
-        if let (None, Some(caller)) = (local, claim.address) {
+
+        // A node without an identity rejects the stream, but can use the caller's address to find its
+        // cluster.
+        if local.is_none()
+            && let Some(caller) = claim.address
+        {
             self.inbound.note_caller(caller);
         }
+
         let hello = Hello::check(request.headers(), local, |node| self.inbound.was_removed(node))?;
         let admission = self.inbound.admit(&hello, claim, lane, from)?;
         self.inbound.set_location(hello.from, Location::read(request.headers()));
+
         let accepted = Admitted { admission, body: request.into_body() };
         hand_over
             .try_send(accepted)
             .map_err(|_| (HandshakeRejection::Malformed, "a second stream on one connection".to_owned()))?;
+
         let keepalive = Duration::from_millis(self.config.keepalive_interval_ms);
         let mut response = Response::new(Either::Left(KeepaliveBody::new(keepalive)));
         write_protocol(response.headers_mut());
         Ok(response)
     }
 
+    /// Reads a control call, passes it to the inbox, and responds with the result.
     async fn control(
         &self,
         request: Request<Incoming>,
     ) -> Result<PeerResponse, (HandshakeRejection, String)> {
         check_protocol(request.headers())?;
+
         let limit_ms = self.config.request_timeout_ms;
         let body = Limited::new(request.into_body(), CONTROL_BYTES_MAX).collect();
         let payload = match timeout(Duration::from_millis(limit_ms), body).await {
@@ -272,12 +319,11 @@ impl<I: Inbox> Server<I> {
                 return Err((HandshakeRejection::Malformed, format!("cannot read the request: {error}")));
             }
             Err(_) => {
-                return Err((
-                    HandshakeRejection::Malformed,
-                    format!("the request was not complete within {limit_ms} ms"),
-                ));
+                let text = format!("the request was not complete within {limit_ms} ms");
+                return Err((HandshakeRejection::Malformed, text));
             }
         };
+
         let reply = self.inbox.control(payload).await;
         let mut response = Response::new(Either::Right(Full::new(reply)));
         write_protocol(response.headers_mut());
@@ -293,6 +339,8 @@ impl<I: Inbox> Server<I> {
     {
         let Admitted { admission, body } = accepted;
         let mut superseded = pin!(admission.cancel.notified());
+
+        // Wait until the sender's previous stream has stopped, so that frames and events stay in order.
         let _delivering = tokio::select! {
             biased;
             () = &mut superseded => return StreamEnd::Superseded,
@@ -315,6 +363,7 @@ impl<I: Inbox> Server<I> {
         end
     }
 
+    /// Reads frames and delivers them, until the stream ends or falls silent.
     async fn deliver_all<C>(
         &self,
         mut connection: Pin<&mut C>,
@@ -326,19 +375,21 @@ impl<I: Inbox> Server<I> {
     {
         let mut reader = FrameReader::new(body, Decoder::new(admission.lane, self.config.frame_bytes_max));
         let silence = Duration::from_millis(self.config.dead_peer_timeout_ms);
-        let mut last = Instant::now();
-        let mut reported = last;
-        let mut partial_since = None;
+        let mut heard_at = Instant::now();
+        let mut delivered_at = heard_at;
+        let mut partial_since: Option<Instant> = None;
         let mut watchdog = pin!(sleep(silence));
+
         loop {
+            // The watchdog is moved only when it fires, which is cheaper than moving it for every read.
             let gathered = tokio::select! {
                 biased;
                 gathered = poll_fn(|cx| reader.poll(connection.as_mut(), cx)) => gathered,
                 () = &mut watchdog => {
-                    if last.elapsed() >= silence {
+                    if heard_at.elapsed() >= silence {
                         return StreamEnd::Silent;
                     }
-                    watchdog.as_mut().reset(last + silence);
+                    watchdog.as_mut().reset(heard_at + silence);
                     continue;
                 }
             };
@@ -346,14 +397,24 @@ impl<I: Inbox> Server<I> {
                 Ok(frames) => frames,
                 Err(end) => return end,
             };
-            // The incomplete frame is a new one if others have ended.
-            let earlier = partial_since.filter(|_| frames.is_empty());
-            partial_since = reader.decoder.has_partial_frame().then(|| earlier.unwrap_or_else(Instant::now));
-            let is_slow_frame = partial_since.is_some_and(|since| since.elapsed() < PARTIAL_FRAME_TIME_MAX)
-                && reported.elapsed() >= PARTIAL_FRAME_INTERVAL;
-            if !frames.is_empty() || is_slow_frame {
-                reported = Instant::now();
+
+            // Track when the incomplete frame began. It is a new one if other frames have ended.
+            if !reader.decoder.has_partial_frame() {
+                partial_since = None;
+            } else if partial_since.is_none() || !frames.is_empty() {
+                partial_since = Some(Instant::now());
+            }
+
+            // Heartbeats wait behind a large frame on a slow link, so its progress is reported as a sign of
+            // life.
+            let reports_progress = partial_since
+                .is_some_and(|since| since.elapsed() < PARTIAL_FRAME_TIME_MAX)
+                && delivered_at.elapsed() >= PARTIAL_FRAME_INTERVAL;
+            if !frames.is_empty() || reports_progress {
+                delivered_at = Instant::now();
                 admission.received.count(&frames);
+
+                // Keep driving the connection while the inbox waits, so that keepalives are still sent.
                 tokio::select! {
                     biased;
                     delivered = self.deliver(admission, frames) => if let Err(error) = delivered {
@@ -362,12 +423,14 @@ impl<I: Inbox> Server<I> {
                     _ = connection.as_mut(), if !reader.connection_ended => return StreamEnd::Closed,
                 }
             }
+
             // Restart the timer that detects a silent peer after delivering frames, so that a slow local
             // consumer does not make the peer look dead.
-            last = Instant::now();
+            heard_at = Instant::now();
         }
     }
 
+    /// Passes frames to the inbox. An empty list reports the progress of an incomplete frame.
     async fn deliver(&self, admission: &Admission, frames: Vec<Bytes>) -> Result<(), InvalidFrame> {
         match admission.lane {
             LaneKind::Bulk if frames.is_empty() => Ok(()),
@@ -422,6 +485,8 @@ impl FrameReader {
                 Poll::Pending => break,
             }
         }
+
+        // Return the frames first. If the stream has ended too, the next call reports that.
         if arrived_bytes > 0 {
             Poll::Ready(Ok(frames))
         } else if self.body_ended || self.connection_ended {
@@ -432,12 +497,6 @@ impl FrameReader {
     }
 }
 
-fn rejected(rejection: HandshakeRejection, text: &str) -> PeerResponse {
-    let mut response = problem(rejection.status(), rejection.name(), text);
-    response.headers_mut().insert(REJECTED, HeaderValue::from_static(rejection.name()));
-    response
-}
-
 fn not_found() -> PeerResponse {
     problem(
         StatusCode::NOT_FOUND,
@@ -446,6 +505,7 @@ fn not_found() -> PeerResponse {
     )
 }
 
+/// Builds an error response in the form of a problem document.
 fn problem(status: StatusCode, code: &str, detail: &str) -> PeerResponse {
     let body = serde_json::json!({
         "title": status.canonical_reason(),
@@ -453,6 +513,7 @@ fn problem(status: StatusCode, code: &str, detail: &str) -> PeerResponse {
         "code": code,
         "detail": detail,
     });
+
     let mut response = Response::new(Either::Right(Full::from(body.to_string())));
     *response.status_mut() = status;
     write_protocol(response.headers_mut());
