@@ -91,6 +91,14 @@ impl Installation<'_> {
         Ok(objects)
     }
 
+    /// Fails if [`supporting`](Self::supporting) would fail, without building all of its objects.
+    pub(crate) fn check_supporting(&self) -> Outcome<()> {
+        if self.spec.network_policy.enabled {
+            self.network_policy()?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn stateful_set(&self, template: &PodTemplateSpec) -> StatefulSet {
         let spec = self.spec;
         let class = given(&spec.persistence.storage_class).map(|class| class.trim_matches('-'));

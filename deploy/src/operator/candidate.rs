@@ -21,7 +21,7 @@ impl Accepted {
         balsa_wire::prefixes::parse(&serde_json::json!(spec.security.prefixes).to_string())
             .map_err(|why| crate::Failure(format!("security.prefixes: {why}")))?;
         let mut template = installation.pod_template()?;
-        installation.supporting(&template)?;
+        installation.check_supporting()?;
 
         let secret = &spec.backup.secret;
         let had_credentials = old.is_some_and(|old| {
@@ -45,7 +45,8 @@ impl Accepted {
         }
         if let Some(old) = old
             && old.secrets == secrets
-            && snapshot.installation(&old.spec).pod_template().as_ref() == Ok(&template)
+            && (old.spec == *spec
+                || snapshot.installation(&old.spec).pod_template().as_ref() == Ok(&template))
         {
             return Ok(Accepted { spec: spec.clone(), ..old.clone() });
         }

@@ -265,11 +265,15 @@ impl Plan {
     fn apply(&mut self, snapshot: &Snapshot, mut object: DynamicObject) -> bool {
         object.owner_references_mut().extend(snapshot.cluster.controller_owner_ref(&()));
         object.annotations_mut().insert(OWNER.into(), snapshot.cluster.name_any());
-        let hash = hash(json!(object));
+
         let live = snapshot.objects.get(&describe(&object));
+        let desired = json!(object);
+        let has_drifted = difference(&desired, &json!(live)).is_some();
+        let hash = hash(desired);
         let is_new = live.and_then(|live| live.annotations().get(APPLIED_HASH)) != Some(&hash);
-        object.annotations_mut().insert(APPLIED_HASH.into(), hash);
-        if is_new || difference(&json!(object), &json!(live)).is_some() {
+
+        if is_new || has_drifted {
+            object.annotations_mut().insert(APPLIED_HASH.into(), hash);
             object.metadata.resource_version = live.and_then(ResourceExt::resource_version);
             self.steps.push(Step::Apply(object));
         }

@@ -10,6 +10,7 @@ use crate::operator::accepted::Rollout;
 use balsa_random::Random;
 use balsa_wire::access::RoleState;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 const SEEDS: u64 = 30;
 const EVENTS: u32 = 200;
@@ -29,9 +30,37 @@ enum Phase {
     Stopping,
 }
 
+/// One version of the StatefulSet's spec. The values that every step needs are derived from it only once.
+struct SetSpec {
+    /// The spec, or null if there is no StatefulSet.
+    value: Value,
+    /// The hash of the Pod template.
+    revision: String,
+    /// Whether a Pod with this template can start.
+    is_runnable: bool,
+    /// The roles that the Pod template declares.
+    roles: BTreeSet<String>,
+}
+
+impl SetSpec {
+    fn new(value: Value) -> Rc<SetSpec> {
+        let template = &value["template"];
+        let revision = hash(template.clone());
+        let is_runnable = is_runnable(template);
+        let roles =
+            if template.is_null() { BTreeSet::new() } else { roles::in_template(&typed(template.clone())) };
+        Rc::new(SetSpec { value, revision, is_runnable, roles })
+    }
+
+    fn template(&self) -> &Value {
+        &self.value["template"]
+    }
+}
+
 struct ModelPod {
     uid: u64,
-    template: Value,
+    /// The spec that the Pod was created from.
+    spec: Rc<SetSpec>,
     phase: Phase,
 }
 
@@ -51,8 +80,10 @@ struct World {
     recorded_roles: BTreeSet<String>,
     /// Whether someone else has added a field to the StatefulSet's template.
     has_foreign_field: bool,
+    /// The StatefulSet's current spec, which [`World::update_spec`] maintains.
+    spec: Rc<SetSpec>,
     /// The StatefulSet's spec as its controller last saw it.
-    seen_spec: Value,
+    seen_spec: Rc<SetSpec>,
     leader: Option<u32>,
     roles: BTreeSet<String>,
     /// The hashes of the templates that have passed a check, or that a StatefulSet was created with.
@@ -78,7 +109,8 @@ impl World {
             has_old_image: seed.is_multiple_of(3),
             recorded_roles: BTreeSet::new(),
             has_foreign_field: false,
-            seen_spec: Value::Null,
+            spec: SetSpec::new(Value::Null),
+            seen_spec: SetSpec::new(Value::Null),
             leader: None,
             roles: KEPT_ROLES.map(str::to_owned).into(),
             checked: BTreeSet::new(),
@@ -99,18 +131,23 @@ impl World {
         ![self.failed_machine, self.cordoned_machine].contains(&Some(ordinal))
     }
 
-    /// Returns the StatefulSet's spec, or null if there is none.
-    fn spec(&self) -> Value {
-        let Some(set) = self.snapshot.objects.get(SET) else { return Value::Null };
-        let mut spec = set.data["spec"].clone();
-        if self.has_foreign_field {
-            spec["template"]["foreign"] = json!(true);
+    /// Updates `spec` after the StatefulSet or `has_foreign_field` may have changed.
+    fn update_spec(&mut self) {
+        let mut value = self.snapshot.objects.get(SET).map_or(Value::Null, |set| set.data["spec"].clone());
+        if self.has_foreign_field && !value.is_null() {
+            value["template"]["foreign"] = json!(true);
         }
-        spec
+        if value != self.spec.value {
+            self.spec = SetSpec::new(value);
+        }
+    }
+
+    fn has_set(&self) -> bool {
+        !self.spec.value.is_null()
     }
 
     fn replicas(&self) -> u32 {
-        self.spec()["replicas"].as_u64().unwrap_or(0) as u32
+        self.spec.value["replicas"].as_u64().unwrap_or(0) as u32
     }
 
     fn is_up(&self, ordinal: u32) -> bool {
@@ -119,17 +156,19 @@ impl World {
 
     /// Lets Kubernetes take one step for a Pod.
     fn advance(&mut self, ordinal: u32) {
-        self.seen_spec = self.spec();
-        let (is_wanted, template) = (ordinal < self.replicas(), self.seen_spec["template"].clone());
+        self.seen_spec = Rc::clone(&self.spec);
+        let is_wanted = ordinal < self.replicas();
+        let has_set = self.has_set();
         let has_machine = self.has_machine(ordinal);
         match self.pods.get_mut(&ordinal) {
             None if is_wanted => {
-                let pod = ModelPod { uid: self.random.draw(), template, phase: Phase::Starting };
+                let pod =
+                    ModelPod { uid: self.random.draw(), spec: Rc::clone(&self.spec), phase: Phase::Starting };
                 self.pods.insert(ordinal, pod);
             }
             Some(pod) if pod.phase == Phase::Stopping => drop(self.pods.remove(&ordinal)),
-            Some(pod) if !is_wanted && !self.seen_spec.is_null() => pod.phase = Phase::Stopping,
-            Some(pod) if is_runnable(&pod.template) && has_machine => pod.phase = Phase::Up,
+            Some(pod) if !is_wanted && has_set => pod.phase = Phase::Stopping,
+            Some(pod) if pod.spec.is_runnable && has_machine => pod.phase = Phase::Up,
             _ => {}
         }
     }
@@ -151,14 +190,14 @@ impl World {
 
     /// Elects a leader if there is a quorum, lets it write its declared roles, and updates the snapshot.
     fn observe(&mut self) {
-        let (spec, replicas) = (self.spec(), self.replicas());
+        let replicas = self.replicas();
         let up: Vec<u32> = (0..replicas).filter(|ordinal| self.is_up(*ordinal)).collect();
         let has_quorum = up.len() as u32 > replicas / 2;
         let current = self.leader.filter(|leader| up.contains(leader));
         self.leader = has_quorum.then(|| current.unwrap_or_else(|| *self.random.pick(&up)));
         match (self.leader, self.snapshot.objects.get(SET)) {
             (Some(leader), _) if self.has_old_image => {
-                self.roles.extend(roles::in_template(&typed(self.pods[&leader].template.clone())))
+                self.roles.extend(self.pods[&leader].spec.roles.iter().cloned())
             }
             (Some(_), Some(set)) => {
                 let mut declared = roles::names(&set.annotations()[roles::ANNOTATION]);
@@ -175,20 +214,20 @@ impl World {
         observed.pods.retain(|pod| self.pods.contains_key(&pod.ordinal));
         for pod in &mut observed.pods {
             let model = &self.pods[&pod.ordinal];
-            (pod.uid, pod.revision) = (model.uid.to_string(), hash(model.template.clone()));
+            (pod.uid, pod.revision) = (model.uid.to_string(), model.spec.revision.clone());
             pod.being_deleted = model.phase == Phase::Stopping;
             pod.host_obstacle =
                 (!self.has_machine(pod.ordinal)).then(|| "its host is cordoned or lost".into());
             if model.phase == Phase::Starting {
-                let can_start = is_runnable(&model.template) && self.has_machine(pod.ordinal);
+                let can_start = model.spec.is_runnable && self.has_machine(pod.ordinal);
                 pod.problem = Some(if can_start { "ContainerCreating" } else { "Unschedulable" }.into());
                 (pod.ready, pod.view) = (false, None);
             }
         }
-        observed.set = (!spec.is_null()).then(|| Set {
+        observed.set = self.has_set().then(|| Set {
             replicas,
-            revision: hash(self.seen_spec["template"].clone()),
-            is_current: self.seen_spec == spec,
+            revision: self.seen_spec.revision.clone(),
+            is_current: self.seen_spec.value == self.spec.value,
             available: up.len() as u32,
             volume_size: Some("8Gi".into()),
             ..Set::default()
@@ -212,6 +251,7 @@ impl World {
         for step in plan.steps.iter().take(steps_max) {
             self.check_step(step, state.reason);
             store(&mut self.snapshot, step);
+            self.update_spec();
             match step {
                 Step::Restart { uid, .. } => {
                     status.restarted_pod = Some(uid.clone());
@@ -263,7 +303,7 @@ impl World {
         match step {
             Step::Restart { uid, pod: name } => {
                 let (ordinal, pod) = self.pods.iter().find(|(_, pod)| pod.uid.to_string() == *uid).unwrap();
-                assert_ne!(pod.template, self.spec()["template"], "{name} is up to date");
+                assert_ne!(pod.spec.template(), self.spec.template(), "{name} is up to date");
                 if pod.phase == Phase::Up {
                     assert!(self.has_machine(*ordinal), "{name} is restarted, but cannot return");
                     assert!(!self.has_foreign_field, "{name} is restarted into a foreign change");
@@ -275,7 +315,7 @@ impl World {
             }
             Step::Apply(set) if step.updates_stateful_set() => {
                 let template = hash(set.data["spec"]["template"].clone());
-                if self.spec().is_null() {
+                if !self.has_set() {
                     self.checked.insert(template.clone());
                 }
                 assert!(self.checked.contains(&template), "an unchecked template is applied");
@@ -285,8 +325,7 @@ impl World {
             }
             Step::DeleteRole { role, .. } => {
                 self.reached.insert("DeleteRole".into());
-                let declares =
-                    |pod: &ModelPod| roles::in_template(&typed(pod.template.clone())).contains(role);
+                let declares = |pod: &ModelPod| pod.spec.roles.contains(role);
                 assert!(!KEPT_ROLES.contains(&role.as_str()), "{role} is deleted");
                 assert!(!self.pods.values().any(declares), "{role} is deleted while a Pod declares it");
                 assert!(
@@ -304,7 +343,7 @@ impl World {
         let spec = &self.snapshot.cluster.spec;
         let template = json!(self.snapshot.installation(spec).pod_template().unwrap());
         assert_eq!(self.pods.len() as u32, spec.replica_count);
-        assert!(self.pods.values().all(|pod| pod.phase == Phase::Up && pod.template == template));
+        assert!(self.pods.values().all(|pod| pod.phase == Phase::Up && *pod.spec.template() == template));
         assert!(template.to_string().contains(self.image()), "the image has changed by itself");
         let roles = spec.security.roles.keys().cloned().chain(KEPT_ROLES.map(str::to_owned));
         assert_eq!(self.roles, roles.collect());
@@ -339,6 +378,7 @@ impl World {
         self.snapshot.defaults.image = "balsa:2".into();
         self.has_foreign_field = false;
         self.pods.clear();
+        self.update_spec();
     }
 
     fn pass_time(&mut self, seconds: u64) {
@@ -360,7 +400,10 @@ impl World {
                 self.failed_machine = Some(ordinal);
                 self.pods.get_mut(&ordinal).into_iter().for_each(|pod| pod.phase = Phase::Starting);
             }
-            96 => self.has_foreign_field = !self.spec().is_null(),
+            96 => {
+                self.has_foreign_field = self.has_set();
+                self.update_spec();
+            }
             97 if ordinal < 2 => self.recreate_resource(),
             100..103 => self.cordoned_machine = Some(ordinal),
             103 => self.check_waits = true,
@@ -374,6 +417,7 @@ impl World {
     fn end_faults(&mut self) {
         (self.failed_machine, self.cordoned_machine) = (None, None);
         (self.has_foreign_field, self.check_waits) = (false, false);
+        self.update_spec();
     }
 
     /// Ends all faults, and runs until nothing changes. Returns the final state.
@@ -384,9 +428,10 @@ impl World {
             self.run_check();
             self.pass_time(60);
             let state = self.reconcile(usize::MAX);
-            let template = &self.spec()["template"];
+            let template = self.spec.template();
             // A failed check pauses the rollout of an earlier spec.
-            let is_final = |pod: &ModelPod| pod.template == *template || state.reason == Reason::CheckFailed;
+            let is_final =
+                |pod: &ModelPod| pod.spec.template() == template || state.reason == Reason::CheckFailed;
             let are_up = (0..self.replicas()).all(|ordinal| self.is_up(ordinal));
             if are_up && self.pods.values().all(is_final) && !state.reason.is_progress() {
                 return state;
