@@ -103,8 +103,9 @@ impl<'a> MaintenancePod<'a> {
     /// Streams any upload to the maintenance Pod and waits for the Pod's command to exit. If the command
     /// exits before it has read all input, its report gives the reason.
     async fn run_to_end(&self, input: Input<'_>, timeout: Duration, progress: &mut Progress) -> Outcome<Pod> {
-        let running = |phase: &str| matches!(phase, "Running" | "Succeeded" | "Failed");
-        self.wait_until(Some(timeout), "start", running).await?;
+        let has_started = |phase: &str| matches!(phase, "Running" | "Succeeded" | "Failed");
+        self.wait_until(Some(timeout), "start", has_started).await?;
+
         let Input::Upload { file, name } = input else {
             return self.wait_until(None, "finish", has_ended).await;
         };
@@ -112,6 +113,7 @@ impl<'a> MaintenancePod<'a> {
             ended = self.wait_until(None, "finish", has_ended) => return ended,
             sent = self.send(file, name, timeout, progress) => sent,
         };
+
         match sent {
             Ok(_attached) => {
                 // Wait without a timeout, because the maintenance Pod's command still has to read and process
@@ -126,8 +128,11 @@ impl<'a> MaintenancePod<'a> {
         }
     }
 
+    /// Creates the maintenance Pod from the StatefulSet's Pod template.
     async fn start(&self, arguments: &[&str], timeout: Duration, input: Option<Input<'_>>) -> Outcome<()> {
-        self.remove(timeout).await?; // An interrupted earlier run may have left its maintenance Pod behind.
+        // An interrupted earlier run may have left its maintenance Pod behind.
+        self.remove(timeout).await?;
+
         let set = self.context.set().await?;
         let mut template = set.spec.and_then(|spec| spec.template.spec).unwrap_or_default();
         if !matches!(input, Some(Input::Destination)) {
@@ -136,16 +141,18 @@ impl<'a> MaintenancePod<'a> {
         let has_input = matches!(input, Some(Input::Upload { .. }));
         let mut pod = build_pod(&self.name, self.claim, self.member(), template, arguments)?;
         for container in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
-            (container.stdin, container.stdin_once) = (Some(has_input), Some(has_input));
+            container.stdin = Some(has_input);
+            container.stdin_once = Some(has_input);
         }
+
         let pods = self.context.pods();
-        let made = self.context.create(&format!("create Pod {}", self.name), &pods, &pod).await;
-        if made.is_err() {
+        let created = self.context.create(&format!("create Pod {}", self.name), &pods, &pod).await;
+        if created.is_err() {
             // The maintenance Pod may have been created although the create request failed, and nothing else
             // would delete the Pod.
             let _ = self.remove(timeout).await;
         }
-        made
+        created
     }
 
     /// Sends an idempotent API server request about the maintenance Pod, with retries.
@@ -157,10 +164,12 @@ impl<'a> MaintenancePod<'a> {
         self.context.send_idempotent(&format!("{action} Pod {}", self.name), request).await
     }
 
+    /// Returns the Pod name and the slot of the member that this Pod stands in for.
     fn member(&self) -> (String, u32) {
         (self.context.pod_name(self.ordinal), self.ordinal)
     }
 
+    /// Streams `file` to the Pod's standard input. `timeout` applies to each chunk.
     async fn send(
         &self,
         mut file: &File,
@@ -169,6 +178,7 @@ impl<'a> MaintenancePod<'a> {
         progress: &mut Progress,
     ) -> Outcome<AttachedProcess> {
         let send_error = |error: &dyn Display| Failure(format!("cannot send {name}: {error}"));
+
         let only_input = AttachParams::default()
             .container(CONTAINER)
             .stdin(true)
@@ -180,8 +190,10 @@ impl<'a> MaintenancePod<'a> {
         let mut attached = attached.map_err(|error| send_error(&error))?;
         let mut pipe =
             attached.stdin().ok_or_else(|| send_error(&"the maintenance Pod has no standard input"))?;
+
         file.rewind().map_err(|error| send_error(&error))?;
-        let (mut buffer, mut sent) = (vec![0; SEND_BYTES], 0);
+        let mut buffer = vec![0; SEND_BYTES];
+        let mut sent = 0;
         loop {
             let bytes = match file.read(&mut buffer).map_err(|error| send_error(&error))? {
                 0 => break,
@@ -189,11 +201,13 @@ impl<'a> MaintenancePod<'a> {
             };
             let written = tokio::time::timeout(timeout, pipe.write_all(bytes)).await;
             written.map_err(|_| send_error(&"no progress"))?.map_err(|error| send_error(&error))?;
+
             sent += bytes.len() as u64;
             if sent / PROGRESS_BYTES > 0 {
                 progress.say(&format!("{} MiB sent", sent / PROGRESS_BYTES * (PROGRESS_BYTES >> 20)));
             }
         }
+
         pipe.flush().await.map_err(|error| send_error(&error))?;
         Ok(attached)
     }
@@ -202,13 +216,15 @@ impl<'a> MaintenancePod<'a> {
         self.wait_until(Some(timeout), "finish", has_ended).await
     }
 
+    /// Polls the Pod until `reached` accepts its phase. `what` is the verb for the error after a timeout.
     async fn wait_until(
         &self,
         timeout: Option<Duration>,
         what: &str,
         reached: impl Fn(&str) -> bool,
     ) -> Outcome<Pod> {
-        let (started, pods) = (Instant::now(), self.context.pods());
+        let pods = self.context.pods();
+        let started = Instant::now();
         let mut last_response = started;
         loop {
             // Tolerate API server errors until the timeout, because the maintenance Pod keeps running during
@@ -229,6 +245,7 @@ impl<'a> MaintenancePod<'a> {
                 }
             };
             last_response = Instant::now();
+
             let phase = phase(&pod);
             if reached(phase) {
                 return Ok(pod);
@@ -238,7 +255,8 @@ impl<'a> MaintenancePod<'a> {
                     "Running" => "the command is still running; allow more time with --timeout",
                     _ => "check that the machine that holds its volume is available",
                 };
-                let (name, seconds) = (&self.name, timeout.as_secs());
+                let name = &self.name;
+                let seconds = timeout.as_secs();
                 return Err(Failure(format!(
                     "Pod {name} did not {what} within {seconds} s (it is {phase}): {why}"
                 )));
@@ -247,9 +265,10 @@ impl<'a> MaintenancePod<'a> {
         }
     }
 
+    /// Deletes the Pod if it exists, and waits until it is gone.
     async fn remove(&self, timeout: Duration) -> Outcome<()> {
         let until = Instant::now() + timeout;
-        let now = DeleteParams { grace_period_seconds: Some(0), ..DeleteParams::default() };
+        let at_once = DeleteParams { grace_period_seconds: Some(0), ..DeleteParams::default() };
         let pods = self.context.pods();
         loop {
             let left = match self.send_idempotent("read", || pods.get_opt(&self.name)).await {
@@ -260,8 +279,9 @@ impl<'a> MaintenancePod<'a> {
             if Instant::now() > until {
                 return Err(left);
             }
+
             // Ignore the error: if deleting the Pod failed, the next poll of its status detects that.
-            let _ = self.send_idempotent("delete", || pods.delete(&self.name, &now)).await;
+            let _ = self.send_idempotent("delete", || pods.delete(&self.name, &at_once)).await;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -298,6 +318,7 @@ fn outcome(pod: &Pod) -> Outcome<String> {
             why.unwrap_or_else(|| "the maintenance Pod terminated, and Kubernetes reports no reason".into()),
         ));
     };
+
     let output = ended.message.as_deref().unwrap_or_default().trim().to_owned();
     match ended.exit_code {
         0 => Ok(output),
@@ -323,17 +344,21 @@ fn build_pod(
     let container = spec.containers.into_iter().find(|container| container.name == CONTAINER);
     let container =
         container.ok_or_else(|| Failure(format!("the StatefulSet has no container {CONTAINER}")))?;
+
     let program = container.command.iter().flatten().chain(container.args.iter().flatten()).next().cloned();
     let program =
         program.filter(|program| program.ends_with("balsa-node")).unwrap_or_else(|| "/balsa-node".to_owned());
     let arguments = arguments.iter().copied().chain(["--report", REPORT]);
+
     let own = [("POD_NAME", member), ("BALSA_SLOT", ordinal.to_string())];
     let mut env = container.env.clone().unwrap_or_default();
     for variable in &mut env {
         if let Some((_, value)) = own.iter().find(|(name, _)| *name == variable.name) {
-            (variable.value, variable.value_from) = (Some(value.clone()), None);
+            variable.value = Some(value.clone());
+            variable.value_from = None;
         }
     }
+
     spec.containers = vec![Container {
         env: Some(env),
         command: Some(vec![program]),
@@ -347,11 +372,15 @@ fn build_pod(
         ports: None,
         ..container
     }];
+
+    // The Pod runs once, wherever its volume is.
     spec.restart_policy = Some("Never".into());
     spec.termination_grace_period_seconds = Some(1);
     spec.affinity = None;
     spec.topology_spread_constraints = None;
     spec.volumes.get_or_insert_default().push(data_volume(claim));
+
+    // The Pod has none of the members' labels, so no Service selects it.
     let no_sidecar = Some(NO_SIDECAR.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
     Ok(Pod {
         metadata: ObjectMeta {

@@ -84,6 +84,8 @@ struct Operator {
 /// Runs the operator until it receives SIGTERM or SIGINT.
 pub async fn run(context: Context, args: Args) -> Outcome<()> {
     tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
+
+    // Each watched namespace gets its own controller. `None` stands for all namespaces.
     let namespaces = match &args.watch[..] {
         _ if args.all_namespaces => vec![None],
         [] => vec![Some(context.namespace.as_str())],
@@ -91,9 +93,11 @@ pub async fn run(context: Context, args: Args) -> Outcome<()> {
     };
     let controllers: Vec<_> =
         namespaces.into_iter().map(|namespace| controller(&context.client, namespace)).collect();
+
     let metrics = Metrics::new(controllers.iter().map(Controller::store).collect())
         .map_err(|error| failed("register the metrics", &error))?;
     let server = metrics.clone().serve(args.listen);
+
     let defaults = snapshot::Defaults { image: args.default_image, pull_secrets: args.default_pull_secrets };
     let operator = Arc::new(Operator { context, defaults, metrics });
     let results = controllers.into_iter().map(|controller| {
@@ -103,12 +107,14 @@ pub async fn run(context: Context, args: Args) -> Outcome<()> {
         Ok(_) | Err(kube::runtime::controller::Error::ObjectNotFound(_)) => {}
         Err(error) => tracing::warn!(error = &error as &dyn std::error::Error, "will retry"),
     });
+
     tokio::select! {
         () = reconciling => Ok(()),
         served = server => served.map_err(|error| failed(&format!("listen on {}", args.listen), &error)),
     }
 }
 
+/// Creates a controller that reconciles a resource whenever it, its StatefulSet or one of its Pods changes.
 fn controller(client: &Client, namespace: Option<&str>) -> Controller<BalsaCluster> {
     let labelled = |selector: &str| watcher::Config::default().labels(selector);
     let cluster_of = |pod: PartialObjectMeta<Pod>| {
@@ -134,7 +140,9 @@ where
 async fn reconcile(cluster: Arc<BalsaCluster>, operator: Arc<Operator>) -> Outcome<Action> {
     let _timer = operator.metrics.duration.start_timer();
     let mut context = operator.context.clone();
-    (context.namespace, context.name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
+    context.namespace = cluster.namespace().unwrap_or_default();
+    context.name = cluster.name_any();
+
     let work = async {
         let Some(snapshot) = snapshot::read(&mut context, &operator.defaults).await? else {
             return Ok(Action::await_change());
@@ -145,6 +153,7 @@ async fn reconcile(cluster: Arc<BalsaCluster>, operator: Arc<Operator>) -> Outco
         });
         Ok(Action::requeue(if is_settled { POLL_INTERVAL } else { RETRY_INTERVAL }))
     };
+
     let result = tokio::time::timeout(RECONCILE_TIMEOUT, work).await;
     let result = result.unwrap_or_else(|_| Err(Failure("the reconciliation timed out".into())));
     if let Err(failure) = &result {

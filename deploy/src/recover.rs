@@ -20,7 +20,7 @@ mod choice;
 
 use crate::context::Context;
 use crate::maintenance::MaintenancePod;
-use crate::observed::{Observed, Pod, is_healthy_voter, stuck_pod_advice};
+use crate::observed::{BootstrapMark, Observed, Pod, is_healthy_voter, stuck_pod_advice};
 use crate::progress::Progress;
 use crate::scale::RETENTION_ADVICE;
 use crate::{Failure, Outcome};
@@ -46,7 +46,7 @@ pub enum Cause {
 
 /// A validated recovery plan. Its `Display` output is the dry run that the user sees.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Plan {
+pub struct RecoveryPlan {
     /// The reason for the recovery.
     pub cause: Cause,
     /// The ordinal and claim name of each bound volume.
@@ -75,16 +75,25 @@ pub struct LogPosition {
     pub last_index: u64,
 }
 
-impl fmt::Display for Plan {
+impl RecoveryPlan {
+    /// Returns the name of the volume claim in `slot`, if it has one.
+    fn claim(&self, slot: u32) -> Option<&str> {
+        self.claims.iter().find(|(ordinal, _)| *ordinal == slot).map(|(_, claim)| claim.as_str())
+    }
+}
+
+impl fmt::Display for RecoveryPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.cause {
             Cause::QuorumLoss => writeln!(f, "There is no leader. Recovery would:")?,
             Cause::Rollback => writeln!(f, "Recovery from rolled-back volumes would:")?,
         }
         writeln!(f, "1. stop all Pods (this removes no members);")?;
-        let looked_at = self.claims.iter().filter(|(ordinal, _)| !self.given_up.contains(ordinal));
-        let claims: Vec<&str> = looked_at.map(|(_, claim)| claim.as_str()).collect();
+
+        let inspected = self.claims.iter().filter(|(ordinal, _)| !self.given_up.contains(ordinal));
+        let claims: Vec<&str> = inspected.map(|(_, claim)| claim.as_str()).collect();
         writeln!(f, "2. inspect each volume: {};", claims.join(", "))?;
+
         write!(f, "3. create a new cluster from the volume with the most recent data")?;
         match self.responding.iter().max_by_key(|log| (log.term, log.last_index)) {
             Some(LogPosition { slot, term, last_index }) => {
@@ -105,6 +114,7 @@ impl fmt::Display for Plan {
         for (ordinal, why) in &self.unreachable {
             writeln!(f, "   (the node of slot {ordinal} is unreachable: {why})")?;
         }
+
         let pods = self
             .replicas
             .map_or_else(|| "as many Pods as there were voters".to_owned(), |size| format!("{size} Pods"));
@@ -112,6 +122,7 @@ impl fmt::Display for Plan {
             f,
             "4. set aside the data on the other volumes, and start {pods}, which join the new cluster."
         )?;
+
         if self.cause == Cause::Rollback {
             return write!(
                 f,
@@ -134,26 +145,33 @@ impl fmt::Display for Plan {
 
 /// Plans a recovery. Fails if the cluster may still have a quorum, if scaling to zero would delete the
 /// volumes, or if no volume is left.
-pub fn plan(observed: &Observed, replicas: Option<u32>, given_up: &[u32], cause: Cause) -> Outcome<Plan> {
+pub fn plan(
+    observed: &Observed,
+    replicas: Option<u32>,
+    given_up: &[u32],
+    cause: Cause,
+) -> Outcome<RecoveryPlan> {
     let Some(set) = &observed.set else { return Err(Failure("there is no such StatefulSet".into())) };
-    if cause == Cause::QuorumLoss
-        && let Some(leader) = observed.leader()
-    {
-        return Err(Failure(format!(
-            "slot {} is the leader: there is a quorum, and nothing to recover. `status` shows other problems",
-            leader.slot
-        )));
+
+    // A recovery can discard data, so a lost quorum must be certain. Rolled-back volumes may still form one.
+    if cause == Cause::QuorumLoss {
+        if let Some(leader) = observed.leader() {
+            return Err(Failure(format!(
+                "slot {} is the leader: there is a quorum, and nothing to recover. `status` shows other problems",
+                leader.slot
+            )));
+        }
+        if let Some(why) = possible_quorum(observed, set.replicas) {
+            return Err(Failure(why));
+        }
     }
-    if cause == Cause::QuorumLoss
-        && let Some(why) = possible_quorum(observed, set.replicas)
-    {
-        return Err(Failure(why));
-    }
+
     if set.deletes_volumes {
         return Err(Failure(format!(
             "recovery stops all Pods, and Kubernetes would delete their volumes: {RETENTION_ADVICE}"
         )));
     }
+
     let claims = observed.volumes();
     if claims.iter().all(|(ordinal, _)| given_up.contains(ordinal)) {
         return Err(Failure("no volume is left: restore a backup".into()));
@@ -161,31 +179,39 @@ pub fn plan(observed: &Observed, replicas: Option<u32>, given_up: &[u32], cause:
     if let Some(slot) = given_up.iter().find(|slot| claims.iter().all(|(ordinal, _)| ordinal != *slot)) {
         return Err(Failure(format!("--give-up {slot}: there is no volume of slot {slot}")));
     }
-    let running = |view: &&balsa_wire::cluster::ClusterAnswer| view.phase == Phase::Running;
-    let responding = observed.pods.iter().filter_map(|pod| pod.view.as_ref()).filter(running);
-    let responding = responding
+
+    let views = observed.pods.iter().filter_map(|pod| pod.view.as_ref());
+    let responding = views
+        .filter(|view| view.phase == Phase::Running)
         .map(|view| LogPosition { slot: view.slot, term: view.term, last_index: view.last_index })
         .collect();
     let replicas = replicas.or((set.replicas > 0).then_some(set.replicas));
     let unreachable = observed.unreachable().map(|(pod, why)| (pod.ordinal, why.to_owned())).collect();
     let scaled_to_zero = set.replicas == 0;
-    Ok(Plan { cause, claims, responding, given_up: given_up.to_vec(), unreachable, scaled_to_zero, replicas })
+    Ok(RecoveryPlan {
+        cause,
+        claims,
+        responding,
+        given_up: given_up.to_vec(),
+        unreachable,
+        scaled_to_zero,
+        replicas,
+    })
 }
 
 /// Returns an explanation if the cluster may still have a quorum although no node reports being the leader.
 /// Recovery must not run in that case, because it can discard data.
 fn possible_quorum(observed: &Observed, replicas: u32) -> Option<String> {
-    let why = |request_error: &Option<String>| {
-        request_error.as_ref().map(|why| format!(" ({why})")).unwrap_or_default()
-    };
     if let Some(pod) = observed.pods.iter().find(|pod| pod.ready) {
+        let why = pod.request_error.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
         return Some(format!(
-            "Pod {} is ready, so it knows a leader, but no responding node is the leader{}. Run `status` to see which \
+            "Pod {} is ready, so it knows a leader, but no responding node is the leader{why}. Run `status` to see which \
              nodes are unreachable. Retry once no Pod is ready",
-            pod.ordinal,
-            why(&pod.request_error)
+            pod.ordinal
         ));
     }
+
+    // An election may be in progress.
     let voters = observed.voters();
     let needed = quorum_size(voters.len());
     let responds = |slot: &&u32| {
@@ -200,6 +226,8 @@ fn possible_quorum(observed: &Observed, replicas: u32) -> Option<String> {
             voters.len()
         ));
     }
+
+    // The nodes may be fine, and only this tool's access to them broken.
     if responding == 0
         && let Some((pod, why)) = observed.unreachable().next()
     {
@@ -210,13 +238,18 @@ fn possible_quorum(observed: &Observed, replicas: u32) -> Option<String> {
             pod.ordinal
         ));
     }
-    let has_volume = |slot: &&u32| observed.claims.iter().any(|claim| claim.bound && claim.ordinal == **slot);
-    let unwanted: Vec<&u32> = voters.iter().filter(|slot| **slot >= replicas).filter(has_volume).collect();
-    if let (1.., Some(slot)) = (replicas, unwanted.iter().max()) {
+
+    // A voter may lack only its Pod. A cluster that is scaled to zero is left to the inspection of its
+    // volumes.
+    let has_volume = |slot: u32| observed.claims.iter().any(|claim| claim.bound && claim.ordinal == slot);
+    let scaled_in = voters.iter().copied().filter(|slot| *slot >= replicas && has_volume(*slot));
+    if replicas > 0
+        && let Some(slot) = scaled_in.max()
+    {
         return Some(format!(
             "slot {slot} is a voter and has its volume, but the StatefulSet has only {replicas} replicas: bring its Pod back with \
              `scale {}`",
-            **slot + 1
+            slot + 1
         ));
     }
     None
@@ -225,74 +258,125 @@ fn possible_quorum(observed: &Observed, replicas: u32) -> Option<String> {
 /// Executes a recovery plan. `timeout` applies to each step.
 pub async fn execute(
     context: &Context,
-    plan: &Plan,
+    plan: &RecoveryPlan,
+    timeout: Duration,
+    progress: &mut Progress,
+) -> Outcome<()> {
+    stop_pods(context, plan, timeout, progress).await?;
+    let inspections = inspect_volumes(context, plan, timeout, progress).await;
+    let mark = context.mark().await?;
+    let choice = choose(&inspections, &mark, plan.cause)?;
+
+    if choice.needs_recovery
+        && let Some(claim) = plan.claim(choice.survivor)
+    {
+        let new = create_successor(context, &choice, &mark, claim, timeout).await?;
+        progress.say(&format!("slot {} continues as cluster {new}", choice.survivor));
+    } else {
+        let cluster = &choice.cluster;
+        progress.say(&format!(
+            "the volumes of cluster {cluster} form a quorum: no data is lost, and the cluster only needs a restart"
+        ));
+        // An interrupted recovery may have marked the cluster being restarted as abandoned, so remove it from
+        // the list of abandoned clusters.
+        context
+            .give_up(&mark.with_given_up(&choice.abandoned, Some(cluster)), mark.successor.as_deref())
+            .await?;
+        context.set_mark(cluster).await?;
+    }
+
+    let stuck = set_aside(context, plan, &choice, timeout, progress).await;
+    start_cluster(context, choice.replicas(plan.replicas), &stuck, timeout, progress).await
+}
+
+/// Scales to zero, and waits until all Pods are gone, except those of the slots in `--give-up`.
+async fn stop_pods(
+    context: &Context,
+    plan: &RecoveryPlan,
     timeout: Duration,
     progress: &mut Progress,
 ) -> Outcome<()> {
     progress.say("stopping all Pods");
     context.hold_replicas(0).await?;
+
     let stopped = |seen: &Observed| seen.pods.iter().all(|pod| plan.given_up.contains(&pod.ordinal));
     if let Err(Failure(why)) = progress.wait(context, "all Pods to stop", timeout, stopped).await {
         let left =
             context.observe().await.map_or_else(|Failure(more)| more, |seen| describe_stuck_pods(&seen));
         return Err(Failure(format!("{why}. {left}")));
     }
-    let mut looks = Vec::new();
+    Ok(())
+}
+
+/// Inspects each volume that is not in `--give-up`, and returns the results by slot.
+async fn inspect_volumes(
+    context: &Context,
+    plan: &RecoveryPlan,
+    timeout: Duration,
+    progress: &mut Progress,
+) -> Vec<(u32, Outcome<RecoveryLook>)> {
+    let mut inspections = Vec::new();
     for (ordinal, claim) in plan.claims.iter().filter(|(ordinal, _)| !plan.given_up.contains(ordinal)) {
         progress.say(&format!("inspecting {claim}"));
-        let look = inspect(context, *ordinal, claim, timeout).await;
-        progress.say(&match &look {
+        let inspection = inspect(context, *ordinal, claim, timeout).await;
+        progress.say(&match &inspection {
             Ok(RecoveryLook::Member(RecoveryAnswer { last_term, last_index, .. })) => {
                 format!("slot {ordinal}: last entry term {last_term}, index {last_index}")
             }
-            Ok(RecoveryLook::Begun(_)) => {
-                format!("slot {ordinal}: an interrupted recovery of this volume")
-            }
-            Ok(RecoveryLook::Restoring) => {
-                format!("slot {ordinal}: an unfinished restore")
-            }
+            Ok(RecoveryLook::Begun(_)) => format!("slot {ordinal}: an interrupted recovery of this volume"),
+            Ok(RecoveryLook::Restoring) => format!("slot {ordinal}: an unfinished restore"),
             Ok(RecoveryLook::Nothing { why }) | Err(Failure(why)) => format!("slot {ordinal}: {why}"),
         });
-        looks.push((*ordinal, look));
+        inspections.push((*ordinal, inspection));
     }
-    let mark = context.mark().await?;
-    let choice = choose(&looks, &mark, plan.cause)?;
-    let Choice { survivor, cluster, needs_recovery, abandoned, aside, .. } = &choice;
-    let claim_of = |wanted: u32| plan.claims.iter().find(|(ordinal, _)| *ordinal == wanted);
-    match (*needs_recovery, claim_of(*survivor)) {
-        (true, Some((ordinal, claim))) => {
-            let successor = choice.successor.clone().map_or_else(new_cluster_id, Ok)?;
-            context
-                .give_up(&mark.with_given_up(abandoned, Some(successor.as_str())), Some(&successor))
-                .await?;
-            let done = recover_volume(context, *ordinal, claim, &successor, timeout).await.map_err(|Failure(why)| {
-                let mark = context.mark_name();
-                Failure(format!(
-                    "{why}. Until this command succeeds, no node of cluster {cluster} will start, because the ConfigMap {mark} \
-                     lists it as abandoned. If it fails again in the same way, continue without this volume: --give-up {ordinal}"
-                ))
-            })?;
-            let new = done.new_cluster.unwrap_or_default();
-            context.set_mark(&new).await?;
-            progress.say(&format!("slot {ordinal} continues as cluster {new}"));
-        }
-        _ => {
-            progress.say(&format!(
-                "the volumes of cluster {cluster} form a quorum: no data is lost, and the cluster only needs a restart"
-            ));
-            // An interrupted recovery may have marked the cluster being restarted as abandoned, so remove it
-            // from the list of abandoned clusters.
-            context.give_up(&mark.with_given_up(abandoned, Some(cluster)), mark.successor.as_deref()).await?;
-            context.set_mark(cluster).await?;
-        }
-    }
+    inspections
+}
+
+/// Abandons the old cluster, and converts the survivor's volume `claim` into a new one. Returns the new ID.
+async fn create_successor(
+    context: &Context,
+    choice: &Choice,
+    mark: &BootstrapMark,
+    claim: &str,
+    timeout: Duration,
+) -> Outcome<String> {
+    let Choice { survivor, cluster, abandoned, .. } = choice;
+
+    // The new ID is recorded before the conversion, so that a later run can abandon it if this one is
+    // interrupted.
+    let successor = choice.successor.clone().map_or_else(new_cluster_id, Ok)?;
+    context.give_up(&mark.with_given_up(abandoned, Some(successor.as_str())), Some(&successor)).await?;
+
+    let recovered = recover_volume(context, *survivor, claim, &successor, timeout).await;
+    let recovered = recovered.map_err(|Failure(why)| {
+        let mark = context.mark_name();
+        Failure(format!(
+            "{why}. Until this command succeeds, no node of cluster {cluster} will start, because the ConfigMap {mark} \
+             lists it as abandoned. If it fails again in the same way, continue without this volume: --give-up {survivor}"
+        ))
+    })?;
+
+    let new = recovered.new_cluster.unwrap_or_default();
+    context.set_mark(&new).await?;
+    Ok(new)
+}
+
+/// Archives the data on the volumes that do not continue, and returns the slots for which that failed.
+async fn set_aside(
+    context: &Context,
+    plan: &RecoveryPlan,
+    choice: &Choice,
+    timeout: Duration,
+    progress: &mut Progress,
+) -> Vec<u32> {
     let mut stuck = Vec::new();
-    for (ordinal, claim) in aside.iter().chain(&plan.given_up).filter_map(|slot| claim_of(*slot)) {
-        let timeout = if plan.given_up.contains(ordinal) { timeout.min(GIVEN_UP_TIMEOUT) } else { timeout };
-        match MaintenancePod::new(context, *ordinal, claim).run(&["set-aside", "--yes"], timeout).await {
+    for &ordinal in choice.aside.iter().chain(&plan.given_up) {
+        let Some(claim) = plan.claim(ordinal) else { continue };
+        let timeout = if plan.given_up.contains(&ordinal) { timeout.min(GIVEN_UP_TIMEOUT) } else { timeout };
+        match MaintenancePod::new(context, ordinal, claim).run(&["set-aside", "--yes"], timeout).await {
             Ok(output) => progress.say(&format!("slot {ordinal}: {}", output.trim())),
             Err(Failure(why)) => {
-                stuck.push(*ordinal);
+                stuck.push(ordinal);
                 progress.say(&format!(
                     "slot {ordinal} could not be set aside ({why}). Its node will exit when it detects that its cluster was \
                      abandoned. When you no longer need the data on its volume, delete the claim and the Pod"
@@ -300,8 +384,7 @@ pub async fn execute(
             }
         }
     }
-    let replicas = choice.replicas(plan.replicas);
-    start_cluster(context, replicas, &stuck, timeout, progress).await
+    stuck
 }
 
 /// Scales a recovered or restored cluster up to `replicas`, and waits until every member is a healthy voter,
@@ -315,9 +398,11 @@ pub(crate) async fn start_cluster(
 ) -> Outcome<()> {
     progress.say(&format!("starting {replicas} Pods"));
     context.set_replicas(replicas).await?;
+
     let leads = |seen: &Observed| seen.leader().is_some();
     progress.wait(context, "the recovered member to become leader", timeout, leads).await?;
     progress.say("the cluster serves requests again");
+
     let joined = |seen: &Observed| {
         let mut joining = (0..replicas).filter(|slot| !stuck.contains(slot));
         let healthy: Vec<u32> = seen.leader().into_iter().flat_map(healthy_slots).collect();

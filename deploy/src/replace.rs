@@ -9,8 +9,8 @@ use crate::context::{Context, REPLACING};
 use crate::observed::{Observed, is_healthy_voter};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
-use balsa_wire::cluster::{Member, quorum_size};
-use balsa_wire::verdict::{INTEGRITY, Tone};
+use balsa_wire::cluster::{ClusterAnswer, Member, quorum_size};
+use balsa_wire::verdict::{Finding, INTEGRITY, Tone};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::ListParams;
 use std::time::Duration;
@@ -45,16 +45,12 @@ pub fn plan(observed: &Observed, slot: u32, is_moved: bool) -> Outcome<Step> {
                 .into(),
         );
     };
-    // Each member must confirm the leader's view, which is outdated for a moment after a failure.
-    let confirms = |member: &&Member| {
-        let view =
-            observed.pod(member.slot).filter(|pod| !pod.being_deleted).and_then(|pod| pod.view.as_ref());
-        is_healthy_voter(member)
-            && view.is_some_and(|it| it.node.as_ref() == Some(&member.id) && it.leader == leader.leader)
-    };
-    let (marked, staying): (Vec<&Member>, _) =
+
+    // The other members must be a majority by themselves, so that one of them has each acknowledged write.
+    let (marked, staying): (Vec<&Member>, Vec<&Member>) =
         leader.members.iter().partition(|member| set.replacing.contains(&member.id));
-    let healthy: Vec<u32> = staying.into_iter().filter(confirms).map(|member| member.slot).collect();
+    let confirmed = staying.into_iter().filter(|member| is_confirmed_healthy(observed, leader, member));
+    let healthy: Vec<u32> = confirmed.map(|member| member.slot).collect();
     let others = healthy.iter().filter(|other| **other != slot).count();
     let needed = quorum_size(observed.voters().len());
     if others < needed {
@@ -68,25 +64,46 @@ pub fn plan(observed: &Observed, slot: u32, is_moved: bool) -> Outcome<Step> {
             "a majority needs {needed} healthy voters, and without this one the cluster has {others}. Run `status` for details"
         ));
     }
-    let mut findings = observed.pods.iter().flat_map(|pod| &pod.findings);
-    if let Some(finding) = findings.find(|it| {
-        it.code == INTEGRITY && (it.tone == Tone::Bad || it.tone > Tone::Good && it.slots == [slot])
-    }) {
+
+    if let Some(finding) = integrity_finding(observed, slot) {
         return reject(format!("its volume may hold data that the others lack. {}", finding.sentence));
     }
-    if healthy.contains(&slot) && !is_moved {
-        return reject("its member is healthy. To move it to another host, pass --move".into());
+
+    // A healthy member is given up only on request, and only if some host accepts its new Pod.
+    if healthy.contains(&slot) {
+        if !is_moved {
+            return reject("its member is healthy. To move it to another host, pass --move".into());
+        }
+        let obstacles: Option<Vec<&str>> =
+            observed.pods.iter().map(|pod| pod.host_obstacle.as_deref()).collect();
+        if let Some(obstacles) = obstacles
+            && observed.unused_domains.is_empty()
+        {
+            return reject(format!("no host was found for its new Pod: {}", obstacles.join(", ")));
+        }
     }
-    let obstacles: Option<Vec<&str>> = observed.pods.iter().map(|pod| pod.host_obstacle.as_deref()).collect();
-    if let Some(obstacles) =
-        obstacles.filter(|_| healthy.contains(&slot) && observed.unused_domains.is_empty())
-    {
-        return reject(format!("no host was found for its new Pod: {}", obstacles.join(", ")));
-    }
+
     Ok(match observed.pod(slot) {
         Some(pod) if pod.view.is_some() => Step::Delete,
         Some(pod) if pod.ready => Step::Wait,
         _ => Step::ForceDelete,
+    })
+}
+
+/// Returns whether a member is a healthy voter, and its own node confirms that. The leader's view alone is
+/// outdated for a moment after a failure.
+fn is_confirmed_healthy(observed: &Observed, leader: &ClusterAnswer, member: &Member) -> bool {
+    let pod = observed.pod(member.slot).filter(|pod| !pod.being_deleted);
+    let Some(view) = pod.and_then(|pod| pod.view.as_ref()) else { return false };
+    is_healthy_voter(member) && view.node.as_ref() == Some(&member.id) && view.leader == leader.leader
+}
+
+/// Returns a finding which suggests that the volume in `slot` holds data that the other members lack.
+fn integrity_finding(observed: &Observed, slot: u32) -> Option<&Finding> {
+    let mut findings = observed.pods.iter().flat_map(|pod| &pod.findings);
+    findings.find(|finding| {
+        let warns_about_slot = finding.tone > Tone::Good && finding.slots == [slot];
+        finding.code == INTEGRITY && (finding.tone == Tone::Bad || warns_about_slot)
     })
 }
 
@@ -104,7 +121,11 @@ fn to_mark(observed: &Observed, slot: u32) -> Vec<&str> {
 /// Replaces the member in `slot`, and waits until its successor is a healthy voter. `timeout` applies to each
 /// wait.
 pub async fn execute(context: &Context, slot: u32, is_moved: bool, timeout: Duration) -> Outcome<()> {
-    let (mut progress, name) = (Progress::start(), context.pod_name(slot));
+    let mut progress = Progress::start();
+    let name = context.pod_name(slot);
+
+    // The member is marked only if the StatefulSet is unchanged since the plan. Otherwise, the plan is made
+    // again.
     let (observed, step) = loop {
         let set = context.get(&context.name).await?;
         let observed = context.observe_set(set.as_ref(), &ListParams::default()).await?;
@@ -120,7 +141,7 @@ pub async fn execute(context: &Context, slot: u32, is_moved: bool, timeout: Dura
             break (observed, step);
         }
     };
-    let grace_s = (step == Step::ForceDelete).then_some(0);
+
     // The claim goes first, so that no new Pod can mount it. Kubernetes keeps it until its Pod is gone.
     if let Some(claim) = observed.claim(slot) {
         progress.say(&format!("the other members are a healthy majority: deleting {}", claim.name));
@@ -128,14 +149,17 @@ pub async fn execute(context: &Context, slot: u32, is_moved: bool, timeout: Dura
     }
     if let Some(pod) = observed.pod(slot) {
         progress.say(&format!("deleting {name}"));
+        let grace_s = (step == Step::ForceDelete).then_some(0);
         context.delete_exactly::<Pod>(&name, &pod.uid, grace_s).await?;
     }
+
     let is_new = |member: &Member| observed.members().iter().all(|old| old.id != member.id);
     let is_replaced = |seen: &Observed| {
         seen.members().iter().any(|member| member.slot == slot && is_new(member) && is_healthy_voter(member))
             && seen.pod(slot).is_some_and(|pod| pod.ready)
     };
     let seen = progress.wait(context, &format!("the new {name} to catch up"), timeout, is_replaced).await?;
+
     let host = seen.pod(slot).and_then(|pod| pod.node.as_deref()).unwrap_or_default();
     if is_moved && observed.pod(slot).is_some_and(|old| old.node.as_deref() == Some(host)) {
         progress.say("warning: the member has not moved, because the scheduler chose the same host");

@@ -15,7 +15,7 @@
 mod plan;
 mod source;
 
-pub use plan::{Options, Plan, plan};
+pub use plan::{Options, RestorePlan, plan};
 pub use source::{Contents, Source, SourceArgs};
 
 use crate::context::Context;
@@ -30,8 +30,39 @@ use std::time::Duration;
 /// Executes a restore plan. `timeout` applies to each step.
 pub async fn execute(
     context: &Context,
-    plan: &Plan,
+    plan: &RestorePlan,
     source: &Source,
+    timeout: Duration,
+    progress: &mut Progress,
+) -> Outcome<()> {
+    prepare_volumes(context, plan, timeout, progress).await?;
+
+    // The replica count is already zero, but an operator must also be paused.
+    context.hold_replicas(0).await?;
+
+    // Mark the installation's previous clusters as abandoned, because none of their volumes is left.
+    let mark = context.mark().await?;
+    context.give_up(&mark.with_given_up(mark.cluster.iter().chain(&mark.successor), None), None).await?;
+    context.set_needs_key(plan.may_have_roles).await?;
+
+    let output = restore_volume(context, plan, source, timeout, progress).await?;
+    record_cluster(context, source, &output, progress).await?;
+
+    if plan.may_have_roles {
+        // Start Pod 0 alone, so that it can generate the cluster key. A node with an empty volume waits only
+        // a limited time for the key, and is rejected if it joins without the key.
+        context.hold_replicas(1).await?;
+        progress
+            .wait(context, &format!("slot {SLOT} to start"), timeout, |seen| seen.leader().is_some())
+            .await?;
+    }
+    start_cluster(context, plan.replicas, &[], timeout, progress).await
+}
+
+/// Fails unless every volume is blank, and sets aside the data that removed members have left.
+async fn prepare_volumes(
+    context: &Context,
+    plan: &RestorePlan,
     timeout: Duration,
     progress: &mut Progress,
 ) -> Outcome<()> {
@@ -43,49 +74,66 @@ pub async fn execute(
                 "{claim} is not blank: {why}. Nothing was overwritten. When you no longer need its data, delete the claim"
             )));
         }
+
+        // Data left by a removed member would prevent the node from joining the new cluster.
         if let Ok(RecoveryLook::Nothing { .. }) = look {
-            // Data left by a removed member would prevent the node from joining the new cluster.
             let output =
                 MaintenancePod::new(context, *ordinal, claim).run(&["set-aside", "--yes"], timeout).await?;
             progress.say(&format!("{claim}: {}", output.trim()));
         }
     }
-    context.hold_replicas(0).await?;
-    let mark = context.mark().await?;
-    // Mark the installation's previous clusters as abandoned, because none of their volumes is left.
-    context.give_up(&mark.with_given_up(mark.cluster.iter().chain(&mark.successor), None), None).await?;
-    context.set_needs_key(plan.may_have_roles).await?;
+    Ok(())
+}
+
+/// Runs `balsa-node restore` on the volume of [`SLOT`], and returns its output.
+async fn restore_volume(
+    context: &Context,
+    plan: &RestorePlan,
+    source: &Source,
+    timeout: Duration,
+    progress: &mut Progress,
+) -> Outcome<String> {
     let claim = context.ensure_claim(SLOT).await?;
     progress.say(&format!("restoring into {claim}"));
-    let run = async |plan: &Plan, progress: &mut Progress| {
-        let (arguments, input) = source.for_pod();
-        MaintenancePod::new(context, SLOT, &claim)
-            .run_on(&plan.command(&arguments), input, timeout, progress)
-            .await
-    };
-    let output = match run(plan, progress).await {
-        Err(Failure(why)) if why.contains("unexpected argument '--auth") => {
-            let plan = plan.for_older_image()?;
-            progress.say(
-                "warning: the image is older than this plugin; if the backup allows anonymous access, that applies until the \
-                 nodes have set the chart's roles",
-            );
-            run(&plan, progress).await?
-        }
-        output => output?,
-    };
-    let RestoreReport { answer: done, keys_with_missing_lease, source: used } =
-        source::parse_report(&output)?;
+
+    let (arguments, input) = source.for_pod();
+    let pod = MaintenancePod::new(context, SLOT, &claim);
+    let output = pod.run_on(&plan.command(&arguments), input, timeout, progress).await;
+    if !output.as_ref().is_err_and(|Failure(why)| why.contains("unexpected argument '--auth")) {
+        return output;
+    }
+
+    // The image predates `--auth`, so try again without it if that is safe.
+    let plan = plan.for_older_image()?;
+    progress.say(
+        "warning: the image is older than this plugin; if the backup allows anonymous access, that applies until the \
+         nodes have set the chart's roles",
+    );
+    pod.run_on(&plan.command(&arguments), input, timeout, progress).await
+}
+
+/// Records the cluster that `balsa-node restore` reports in `output` in the bootstrap mark, and tells the
+/// user what was restored.
+async fn record_cluster(
+    context: &Context,
+    source: &Source,
+    output: &str,
+    progress: &mut Progress,
+) -> Outcome<()> {
+    let RestoreReport { answer: restored, keys_with_missing_lease, source: used } =
+        source::parse_report(output)?;
     if let Some(used) = used.filter(|used| used.url != source.name) {
         progress.say(&format!(
             "warning: the destination has changed since it was verified, so {} was restored",
             used.url
         ));
     }
-    let new = done.new_cluster.ok_or_else(|| Failure(format!("nothing was restored: {output}")))?;
+
+    let new = restored.new_cluster.ok_or_else(|| Failure(format!("nothing was restored: {output}")))?;
     context.set_mark(&new).await?;
-    progress.say(&format!("slot {SLOT} holds cluster {new}, at revision {}", done.new_revision));
-    if let Some(line) = source::describe_rewind(&output) {
+
+    progress.say(&format!("slot {SLOT} holds cluster {new}, at revision {}", restored.new_revision));
+    if let Some(line) = source::describe_rewind(output) {
         progress.say(&line);
     }
     if keys_with_missing_lease > 0 {
@@ -93,19 +141,11 @@ pub async fn execute(
             "warning: keys whose lease is missing ({keys_with_missing_lease}) have no lease, and never expire"
         ));
     }
-    if !done.token_owners.is_empty() {
-        let owners = done.token_owners.join(", ");
+    if !restored.token_owners.is_empty() {
+        let owners = restored.token_owners.join(", ");
         progress.say(&format!("the tokens of {owners} are valid again; `balsa token delete` revokes them"));
     }
-    if plan.may_have_roles {
-        // Start Pod 0 alone, so that it can generate the cluster key. A node with an empty volume waits only
-        // a limited time for the key, and is rejected if it joins without the key.
-        context.hold_replicas(1).await?;
-        progress
-            .wait(context, &format!("slot {SLOT} to start"), timeout, |seen| seen.leader().is_some())
-            .await?;
-    }
-    start_cluster(context, plan.replicas, &[], timeout, progress).await
+    Ok(())
 }
 
 /// Returns the reason why a volume's contents block the restore, or `None` if they do not. `replicas` is only

@@ -15,7 +15,7 @@ pub(crate) const RETENTION_ADVICE: &str = "the StatefulSet's persistentVolumeCla
 
 /// A validated change of the replica count.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Plan {
+pub struct ScalePlan {
     /// The current number of replicas.
     pub from: u32,
     /// The new number of replicas.
@@ -25,7 +25,7 @@ pub struct Plan {
 }
 
 /// Plans a change to `to` replicas. Fails if the change could lose the quorum or delete all data.
-pub fn plan(observed: &Observed, to: u32) -> Outcome<Plan> {
+pub fn plan(observed: &Observed, to: u32) -> Outcome<ScalePlan> {
     let reject = |why: String| Err(Failure(why));
     let Some(set) = &observed.set else {
         return reject(
@@ -35,6 +35,7 @@ pub fn plan(observed: &Observed, to: u32) -> Outcome<Plan> {
     if set.being_deleted {
         return reject("the StatefulSet is being deleted".into());
     }
+
     let from = set.replicas;
     if to == 0 && set.deletes_volumes {
         return reject(format!(
@@ -44,52 +45,67 @@ pub fn plan(observed: &Observed, to: u32) -> Outcome<Plan> {
     if to == 0 {
         let advice = "all Pods stop, and the cluster serves no requests. No member is removed, and all data is kept until you \
                       scale up again";
-        return Ok(Plan { from, to, advice: Some(advice.into()) });
+        return Ok(ScalePlan { from, to, advice: Some(advice.into()) });
     }
-    if from > 0 && to < from {
-        let members = observed.members();
-        if observed.leader().is_none() {
-            return reject(format!(
-                "there is no leader, so members cannot be removed, and stopping more Pods could lose the quorum. \
-                 Bring back the Pods of the current {from} replicas first, or see `{}`",
-                observed.command("recover")
-            ));
-        }
-        let stay: Vec<_> = members.iter().filter(|member| member.slot < to).collect();
-        let healthy = stay.iter().filter(|member| is_healthy_voter(member)).count();
-        let needed = quorum_size(stay.len());
-        if stay.is_empty() || healthy < needed {
-            return reject(format!(
-                "the {} remaining members would include only {healthy} healthy and up-to-date voters, and {needed} are needed: the \
-                 cluster would lose its quorum. `{}` shows what is wrong with the others",
-                stay.len(),
-                observed.command("status")
-            ));
-        }
+
+    if to < from {
+        check_remaining_quorum(observed, from, to)?;
     }
     // For a managed cluster, this command is also the way to end a pause of the operator.
     if from == 0 && !set.is_managed {
-        let volumes = observed.volumes().len();
-        let needed = quorum_size(volumes);
-        if volumes > 0 && (to as usize) < needed {
-            return reject(format!(
-                "the cluster is scaled to zero and has {volumes} volumes. If they all belong to members, {needed} are needed for \
-                 a quorum, and without one no member can be removed. Start all of them with `scale {volumes}`, then scale down. \
-                 If the cluster had only {to} members, start it with `kubectl scale statefulset NAME --replicas={to}`"
-            ));
-        }
+        check_starting_quorum(observed, to)?;
     }
+
     let advice = match to {
         1 => Some("a single-node cluster tolerates no failures".to_owned()),
         even if even % 2 == 0 => Some(format!("{even} members tolerate no more failures than {}", even - 1)),
         _ => None,
     };
-    Ok(Plan { from, to, advice })
+    Ok(ScalePlan { from, to, advice })
+}
+
+/// Fails unless there is a leader to remove members, and the members below slot `to` have a healthy majority.
+fn check_remaining_quorum(observed: &Observed, from: u32, to: u32) -> Outcome<()> {
+    if observed.leader().is_none() {
+        return Err(Failure(format!(
+            "there is no leader, so members cannot be removed, and stopping more Pods could lose the quorum. \
+             Bring back the Pods of the current {from} replicas first, or see `{}`",
+            observed.command("recover")
+        )));
+    }
+
+    let staying: Vec<_> = observed.members().iter().filter(|member| member.slot < to).collect();
+    let healthy = staying.iter().filter(|member| is_healthy_voter(member)).count();
+    let needed = quorum_size(staying.len());
+    if staying.is_empty() || healthy < needed {
+        return Err(Failure(format!(
+            "the {} remaining members would include only {healthy} healthy and up-to-date voters, and {needed} are needed: the \
+             cluster would lose its quorum. `{}` shows what is wrong with the others",
+            staying.len(),
+            observed.command("status")
+        )));
+    }
+    Ok(())
+}
+
+/// Fails if `to` Pods may be too few for the quorum of a stopped cluster. No node runs that could list the
+/// members, so each volume counts as one.
+fn check_starting_quorum(observed: &Observed, to: u32) -> Outcome<()> {
+    let volumes = observed.volumes().len();
+    let needed = quorum_size(volumes);
+    if volumes > 0 && (to as usize) < needed {
+        return Err(Failure(format!(
+            "the cluster is scaled to zero and has {volumes} volumes. If they all belong to members, {needed} are needed for \
+             a quorum, and without one no member can be removed. Start all of them with `scale {volumes}`, then scale down. \
+             If the cluster had only {to} members, start it with `kubectl scale statefulset NAME --replicas={to}`"
+        )));
+    }
+    Ok(())
 }
 
 /// Sets the replica count and waits until every Pod is a healthy voter, or until all Pods have stopped when
 /// scaling to zero.
-pub async fn execute(context: &Context, plan: &Plan, timeout: Duration) -> Outcome<()> {
+pub async fn execute(context: &Context, plan: &ScalePlan, timeout: Duration) -> Outcome<()> {
     let mut progress = Progress::start();
     if let Some(advice) = &plan.advice {
         progress.say(advice);
@@ -98,6 +114,7 @@ pub async fn execute(context: &Context, plan: &Plan, timeout: Duration) -> Outco
         progress.say(&format!("changing the replicas from {} to {}", plan.from, plan.to));
     }
     context.set_replicas(plan.to).await?;
+
     let to = plan.to;
     if to == 0 {
         let gone = |observed: &Observed| observed.pods.is_empty();
@@ -105,6 +122,7 @@ pub async fn execute(context: &Context, plan: &Plan, timeout: Duration) -> Outco
         progress.say("all Pods have stopped; start them again with `scale N`");
         return Ok(());
     }
+
     let what = format!("all {to} members to be healthy voters");
     let settled = |observed: &Observed| observed.pods.len() == to as usize && observed.is_healthy(to);
     let seen = progress.wait(context, &what, timeout, settled).await?;

@@ -68,68 +68,91 @@ pub fn next(observed: &Observed, image: &str) -> Outcome<Step> {
     if set.being_deleted || set.replicas == 0 {
         return Err(Failure("the cluster is scaled to zero: scale up first".into()));
     }
+
     if set.image != image {
         reject_bare_tag(image, &set.image)?;
-        // Start the upgrade only if all members are healthy, because restarting a member of a degraded
-        // cluster may lose the quorum. A Pod that a previous upgrade broke is exempt, so that rollbacks are
-        // possible.
-        let of_update = |pod: &&Pod| pod.revision == set.revision && set.revision != set.current_revision;
-        let left = observed.pods.iter().filter(of_update).find(|pod| !pod.ready);
-        let left = left.map(|pod| pod.ordinal);
-        let mut others = observed.pods.iter().filter(|pod| Some(pod.ordinal) != left);
-        if let Some((ordinal, why)) = others.find_map(|pod| Some((pod.ordinal, pod.failure()?))) {
-            return Err(Failure(format!(
-                "the upgrade would restart a healthy member while Pod {ordinal} is down: bring that Pod back first, or pass \
-                 --allow-degraded and accept that writes may stop. Kubernetes reports: {why}"
-            )));
-        }
-        return Ok(if observed.is_healthy_except(set.replicas, left) {
-            Step::SetImage
-        } else {
-            Step::Wait("all members to be healthy before the first Pod is updated".into())
-        });
+        return first_step(observed, set);
     }
+    // Until the controller has seen the new template, the revision in the status is the old one.
     if !set.is_current {
         return Ok(Step::Wait("Kubernetes to notice the change".into()));
     }
-    let is_left = |pod: &&Pod| ![&set.revision, &set.current_revision].contains(&&pod.revision);
-    if let Some(left) = observed.pods.iter().filter(is_left).find(|pod| !pod.ready) {
-        let ordinal = left.ordinal;
-        return Ok(if left.being_deleted || set.partition <= ordinal {
-            Step::Wait(format!("Kubernetes to replace Pod {ordinal}"))
-        } else if observed.is_healthy_except(set.replicas, Some(ordinal)) {
-            Step::Recreate { ordinal }
-        } else {
-            Step::Wait("all other members to be healthy again".into())
-        });
+    Ok(recreate_step(observed, set).unwrap_or_else(|| rolling_step(observed, set)))
+}
+
+/// Returns the step that starts an upgrade. All members must be healthy, because restarting a member of a
+/// degraded cluster may lose the quorum. A Pod that a previous upgrade broke is exempt, so that rollbacks are
+/// possible.
+fn first_step(observed: &Observed, set: &Set) -> Outcome<Step> {
+    let is_unfinished = set.revision != set.current_revision;
+    let is_broken = |pod: &&Pod| is_unfinished && pod.revision == set.revision && !pod.ready;
+    let exempt = observed.pods.iter().find(is_broken).map(|pod| pod.ordinal);
+
+    let mut others = observed.pods.iter().filter(|pod| Some(pod.ordinal) != exempt);
+    if let Some((ordinal, why)) = others.find_map(|pod| Some((pod.ordinal, pod.failure()?))) {
+        return Err(Failure(format!(
+            "the upgrade would restart a healthy member while Pod {ordinal} is down: bring that Pod back first, or pass \
+             --allow-degraded and accept that writes may stop. Kubernetes reports: {why}"
+        )));
     }
-    let updated = |ordinal: u32| observed.pod(ordinal).is_some_and(|pod| pod.revision == set.revision);
-    let last = (0..set.replicas).rev().find(|ordinal| !updated(*ordinal));
+
+    if !observed.is_healthy_except(set.replicas, exempt) {
+        return Ok(Step::Wait("all members to be healthy before the first Pod is updated".into()));
+    }
+    Ok(Step::SetImage)
+}
+
+/// Returns the step for a broken Pod that an abandoned upgrade has left, if there is one.
+fn recreate_step(observed: &Observed, set: &Set) -> Option<Step> {
+    let pod = observed.pods.iter().find(|pod| is_abandoned(pod, set) && !pod.ready)?;
+    let ordinal = pod.ordinal;
+
+    let is_being_replaced = pod.being_deleted || set.partition <= ordinal;
+    Some(if is_being_replaced {
+        Step::Wait(format!("Kubernetes to replace Pod {ordinal}"))
+    } else if observed.is_healthy_except(set.replicas, Some(ordinal)) {
+        Step::Recreate { ordinal }
+    } else {
+        Step::Wait("all other members to be healthy again".into())
+    })
+}
+
+/// Returns whether a Pod has neither the latest template nor that of the last completed rollout.
+fn is_abandoned(pod: &Pod, set: &Set) -> bool {
+    pod.revision != set.revision && pod.revision != set.current_revision
+}
+
+/// Returns the step towards updating the outdated Pod with the highest ordinal, or towards ending the
+/// upgrade.
+fn rolling_step(observed: &Observed, set: &Set) -> Step {
+    let is_updated = |ordinal: u32| observed.pod(ordinal).is_some_and(|pod| pod.revision == set.revision);
+    let due = (0..set.replicas).rev().find(|ordinal| !is_updated(*ordinal));
+
+    // Once no Pod is left to restart, only an unhealthy member is a reason to wait.
     if let Some(what) = obstacle(observed, set)
-        && (last.is_some() || !observed.is_healthy(set.replicas))
+        && (due.is_some() || !observed.is_healthy(set.replicas))
     {
-        return Ok(Step::Wait(what));
+        return Step::Wait(what);
     }
-    let Some(last) = last else {
-        return Ok(if set.partition > 0 { Step::ResetPartition } else { Step::Done });
+    let Some(due) = due else {
+        return if set.partition > 0 { Step::ResetPartition } else { Step::Done };
     };
-    if set.partition <= last {
-        return Ok(Step::Wait(format!("Kubernetes to replace Pod {last}")));
+    if set.partition <= due {
+        return Step::Wait(format!("Kubernetes to replace Pod {due}"));
     }
+
     // Never update the leader's Pod. Pod 0 is updated last, so it leads while the other Pods are replaced.
-    let successor = if last == 0 { (1..set.replicas).find(|ordinal| updated(*ordinal)) } else { Some(0) };
+    let successor = if due == 0 { (1..set.replicas).find(|ordinal| is_updated(*ordinal)) } else { Some(0) };
     let leader = observed.leader().map(|view| view.slot);
     if let Some(successor) = successor
         && leader != Some(successor)
-        && (leader == Some(last) || last > 0)
+        && (leader == Some(due) || due > 0)
+        && let Some(member) = observed.members().iter().find(|member| member.slot == successor)
+        && member.membership == MembershipKind::Voter
     {
-        let member = observed.members().iter().find(|member| member.slot == successor);
-        let member = member.filter(|member| member.membership == MembershipKind::Voter);
-        if let Some(member) = member {
-            return Ok(Step::TransferLeadership { slot: successor, id: member.id.clone() });
-        }
+        return Step::TransferLeadership { slot: successor, id: member.id.clone() };
     }
-    Ok(Step::UpdatePod { ordinal: last })
+    Step::UpdatePod { ordinal: due }
 }
 
 /// Returns the condition to wait for before a healthy Pod may be restarted, if any.
@@ -141,12 +164,15 @@ fn obstacle(observed: &Observed, set: &Set) -> Option<String> {
     if !observed.is_healthy(set.replicas) {
         return Some("all members to be healthy again".into());
     }
+
+    // A Pod whose host accepts no Pods might not come back after its restart.
     let mut outdated = observed.pods.iter().filter(|pod| pod.revision != set.revision);
     if let Some((ordinal, why)) = outdated.find_map(|pod| Some((pod.ordinal, pod.host_obstacle.as_ref()?))) {
         return Some(format!(
             "the host of Pod {ordinal} to accept Pods again: {why}. If the Pod's volume can move to another host, delete the Pod"
         ));
     }
+
     // DNS caches return a replaced Pod's old address to clients for a while.
     (set.available < set.replicas).then(|| "all Pods to have been ready for minReadySeconds".into())
 }
@@ -159,6 +185,7 @@ fn is_repair(observed: &Observed, image: &str, allow_degraded: bool) -> Outcome<
     if set.image != image {
         reject_bare_tag(image, &set.image)?;
     }
+
     let has_failed = |ordinal| observed.pod(ordinal).and_then(Pod::failure).is_some();
     Ok((0..set.replicas).all(has_failed) || allow_degraded && !observed.is_healthy(set.replicas))
 }
@@ -171,12 +198,14 @@ async fn repair(context: &Context, image: &str, timeout: Duration, progress: &mu
     let is_current = |seen: &Observed| seen.set.as_ref().is_some_and(|set| set.is_current);
     let observed = progress.wait(context, "Kubernetes to notice the change", timeout, is_current).await?;
     let set = observed.set.unwrap_or_default();
+
     // Delete the failed Pods explicitly. Kubernetes updates in ordinal order, so it could restart healthy
     // Pods first.
     for pod in observed.pods.iter().filter(|pod| pod.failure().is_some() && pod.revision != set.revision) {
         progress.say(&format!("replacing Pod {}, which does not run", pod.ordinal));
         context.delete_pod(pod.ordinal, false).await?;
     }
+
     let is_done = |seen: &Observed| {
         seen.is_healthy(set.replicas) && seen.pods.iter().all(|pod| pod.revision == set.revision)
     };
@@ -188,8 +217,10 @@ fn reject_bare_tag(image: &str, current: &str) -> Outcome<()> {
     let name = current.split_once('@').map_or(current, |(name, _)| name);
     let repository =
         name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name);
+
     let is_version =
         image == "latest" || image.trim_start_matches('v').starts_with(|c: char| c.is_ascii_digit());
+
     let whole = if image.starts_with("sha256:") {
         format!("{repository}@{image}")
     } else if !is_version || image.contains([':', '/', '@']) || image == repository {
@@ -203,6 +234,7 @@ fn reject_bare_tag(image: &str, current: &str) -> Outcome<()> {
 /// Runs the upgrade step by step. `timeout` applies to each wait.
 pub async fn execute(context: &Context, image: &str, allow_degraded: bool, timeout: Duration) -> Outcome<()> {
     let mut progress = Progress::start();
+
     // Choose between repairing a degraded cluster and a normal upgrade only once, because the cluster also
     // looks degraded between the steps of a normal upgrade.
     let observed = progress.wait(context, "the state of the installation", timeout, |_| true).await?;
@@ -216,7 +248,8 @@ pub async fn execute(context: &Context, image: &str, allow_degraded: bool, timeo
     if is_repair(&observed, image, allow_degraded)? {
         repair(context, image, timeout, &mut progress).await?;
     }
-    let mut is_set = false;
+
+    let mut has_set_image = false;
     loop {
         let observed = progress.wait(context, "the state of the installation", timeout, |_| true).await?;
         match next(&observed, image)? {
@@ -227,50 +260,28 @@ pub async fn execute(context: &Context, image: &str, allow_degraded: bool, timeo
             Step::SetImage => {
                 let (replicas, other) =
                     observed.set.as_ref().map_or((0, ""), |set| (set.replicas, set.image.as_str()));
-                if std::mem::replace(&mut is_set, true) {
+                if has_set_image {
                     return Err(Failure(format!(
                         "another client changed the image to {other} during the upgrade: decide which image to use, and retry"
                     )));
                 }
+                has_set_image = true;
                 progress.say(&format!("setting the image to {image}, with all Pods held back"));
                 context.set_image(image, replicas).await?;
             }
             Step::TransferLeadership { slot, id } => {
-                progress.say(&format!("moving leadership to slot {slot}"));
-                let by = observed.leader().map_or(slot, |view| view.slot);
-                let until = Instant::now() + timeout;
-                while let Err(Failure(why)) = context.transfer(by, &id).await {
-                    if Instant::now() >= until {
-                        return Err(Failure(format!(
-                            "{why}; no Pod was touched. Run this again to continue"
-                        )));
-                    }
-                    progress.say(&format!("leadership has not moved to slot {slot} yet: {why}"));
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
-                let leads = move |seen: &Observed| seen.leader().is_some_and(|view| view.slot == slot);
-                progress.wait(context, &format!("slot {slot} to become leader"), timeout, leads).await?;
+                let via = observed.leader().map_or(slot, |view| view.slot);
+                transfer_leadership(context, via, slot, &id, timeout, &mut progress).await?;
             }
-            Step::Recreate { ordinal } => {
-                progress
-                    .say(&format!("Pod {ordinal} does not run: recreating it from the previous template"));
-                context.delete_pod(ordinal, false).await?;
-                let gone = move |seen: &Observed| {
-                    seen.pod(ordinal).is_none_or(|pod| {
-                        let set = seen.set.as_ref();
-                        set.is_none_or(|set| [&set.revision, &set.current_revision].contains(&&pod.revision))
-                    })
-                };
-                progress.wait(context, &format!("Pod {ordinal} to be recreated"), timeout, gone).await?;
-            }
+            Step::Recreate { ordinal } => recreate(context, ordinal, timeout, &mut progress).await?,
             Step::UpdatePod { ordinal } => {
                 progress.say(&format!("updating Pod {ordinal}"));
                 context.set_partition(ordinal).await?;
             }
             Step::ResetPartition => context.set_partition(0).await?,
             Step::Wait(what) => {
-                let over = |seen: &Observed| !matches!(next(seen, image), Ok(Step::Wait(_)));
-                progress.wait(context, &what, timeout, over).await.map_err(|Failure(why)| {
+                let is_over = |seen: &Observed| !matches!(next(seen, image), Ok(Step::Wait(_)));
+                progress.wait(context, &what, timeout, is_over).await.map_err(|Failure(why)| {
                     Failure(format!(
                         "the upgrade has stopped, and no other Pod is touched: {why}. Look at the Pod's log; then run this \
                          again to continue, or with the old image to roll back"
@@ -279,6 +290,46 @@ pub async fn execute(context: &Context, image: &str, allow_degraded: bool, timeo
             }
         }
     }
+}
+
+/// Makes the member `id` in `slot` the leader, through the node in the slot `via`, and waits until it leads.
+async fn transfer_leadership(
+    context: &Context,
+    via: u32,
+    slot: u32,
+    id: &str,
+    timeout: Duration,
+    progress: &mut Progress,
+) -> Outcome<()> {
+    progress.say(&format!("moving leadership to slot {slot}"));
+    let until = Instant::now() + timeout;
+    while let Err(Failure(why)) = context.transfer(via, id).await {
+        if Instant::now() >= until {
+            return Err(Failure(format!("{why}; no Pod was touched. Run this again to continue")));
+        }
+        progress.say(&format!("leadership has not moved to slot {slot} yet: {why}"));
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+
+    let leads = |seen: &Observed| seen.leader().is_some_and(|view| view.slot == slot);
+    progress.wait(context, &format!("slot {slot} to become leader"), timeout, leads).await.map(drop)
+}
+
+/// Deletes a Pod that an abandoned upgrade has left, and waits until it is gone.
+async fn recreate(
+    context: &Context,
+    ordinal: u32,
+    timeout: Duration,
+    progress: &mut Progress,
+) -> Outcome<()> {
+    progress.say(&format!("Pod {ordinal} does not run: recreating it from the previous template"));
+    context.delete_pod(ordinal, false).await?;
+
+    let is_gone = |seen: &Observed| match (seen.pod(ordinal), &seen.set) {
+        (Some(pod), Some(set)) => !is_abandoned(pod, set),
+        _ => true,
+    };
+    progress.wait(context, &format!("Pod {ordinal} to be recreated"), timeout, is_gone).await.map(drop)
 }
 
 #[cfg(test)]

@@ -68,6 +68,7 @@ pub(super) fn secret_references(template: &PodTemplateSpec) -> BTreeMap<String, 
             references.entry(secret.name.clone()).or_default().push(None);
         }
     }
+
     // An invalid name must not become part of a URL. The API server reports it for the Pod instead.
     references.retain(|name, _| {
         name.starts_with(char::is_alphanumeric)
@@ -79,8 +80,6 @@ pub(super) fn secret_references(template: &PodTemplateSpec) -> BTreeMap<String, 
 /// Returns a short hash that is the same in every build.
 pub(super) fn hash(mut value: Value) -> String {
     value.sort_all_objects();
-    digest(&SHA256, value.to_string().as_bytes()).as_ref()[..8]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    let sha256 = digest(&SHA256, value.to_string().as_bytes());
+    sha256.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }

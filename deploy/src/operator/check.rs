@@ -20,6 +20,7 @@ const START_LIMIT_S: i64 = 120;
 /// The time after which a failed check is repeated, because the cause may have been temporary.
 const RETRY_AFTER_S: i64 = 300;
 
+/// The state of a settings check.
 #[derive(PartialEq, Debug)]
 pub(super) enum Verdict {
     /// The Pod must be replaced before there is a result.
@@ -46,18 +47,25 @@ pub(super) fn with_small_resources(pod: &Pod) -> Pod {
 /// Builds the Pod that checks `template`, with the resources of a member.
 pub(super) fn pod(snapshot: &Snapshot, template: &PodTemplateSpec) -> Pod {
     let mut spec = template.spec.clone().unwrap_or_default();
+
     // The node's container is the first, because an overlay's containers are appended.
     spec.containers.truncate(1);
     for node in &mut spec.containers {
         node.args = Some(["pre-stop".to_owned()].into_iter().chain(added_settings(snapshot)).collect());
-        (node.startup_probe, node.liveness_probe, node.readiness_probe) = (None, None, None);
-        (node.lifecycle, node.ports) = (None, None);
+        node.startup_probe = None;
+        node.liveness_probe = None;
+        node.readiness_probe = None;
+        node.lifecycle = None;
+        node.ports = None;
     }
     spec.volumes.get_or_insert_default().push(data_volume(None));
+
     // The account of a new cluster does not exist yet.
     if snapshot.accepted.is_none() && snapshot.observed.set.is_none() {
         spec.service_account_name = None;
     }
+
+    // The Pod runs once, on any machine that could run a member, even beside one.
     spec.restart_policy = Some("Never".into());
     spec.termination_grace_period_seconds = Some(1);
     spec.topology_spread_constraints = None;
@@ -70,6 +78,9 @@ pub(super) fn pod(snapshot: &Snapshot, template: &PodTemplateSpec) -> Pod {
         ..template.metadata.clone().unwrap_or_default()
     };
     let mut pod = Pod { metadata, spec: Some(spec), status: None };
+
+    // Another component label keeps the Pod out of the members' Services. The node's slot comes from the
+    // index label, which only a StatefulSet would set.
     let no_sidecar = NO_SIDECAR.map(|(key, value)| (key.to_owned(), value.to_owned()));
     pod.labels_mut().extend(snapshot.installation(&snapshot.cluster.spec).labels("check-settings"));
     pod.labels_mut().insert("apps.kubernetes.io/pod-index".into(), "0".into());
@@ -82,13 +93,19 @@ pub(super) fn pod(snapshot: &Snapshot, template: &PodTemplateSpec) -> Pod {
 /// Returns the settings that the spec adds to `config`, as flags. A node rejects an unknown flag, but only
 /// warns about an unknown variable. A misspelled setting that the cluster already has blocks no other change.
 fn added_settings(snapshot: &Snapshot) -> Vec<String> {
-    let old = snapshot.accepted.iter().flat_map(|accepted| accepted.spec.config.keys());
-    let old: Vec<String> = old.map(|setting| setting_variable(setting)).collect();
-    let settings =
-        snapshot.cluster.spec.config.iter().map(|(name, value)| (setting_variable(name), text(value)));
-    let added = settings.filter(|(variable, value)| !old.contains(variable) && !value.is_empty());
-    let flag = |variable: &str| variable.trim_start_matches("BALSA_").to_lowercase().replace('_', "-");
-    added.map(|(variable, value)| format!("--{}={value}", flag(&variable))).collect()
+    let old_settings = snapshot.accepted.iter().flat_map(|accepted| accepted.spec.config.keys());
+    let old_variables: Vec<String> = old_settings.map(|setting| setting_variable(setting)).collect();
+
+    let mut flags = Vec::new();
+    for (setting, value) in &snapshot.cluster.spec.config {
+        let variable = setting_variable(setting);
+        let value = text(value);
+        if !old_variables.contains(&variable) && !value.is_empty() {
+            let flag = variable.trim_start_matches("BALSA_").to_lowercase().replace('_', "-");
+            flags.push(format!("--{flag}={value}"));
+        }
+    }
+    flags
 }
 
 /// Returns the result of checking `template` in `pod`.
@@ -96,6 +113,7 @@ pub(super) fn verdict(snapshot: &Snapshot, pod: &Pod, template: &PodTemplateSpec
     if pod.annotations().get(TEMPLATE_HASH) != Some(&hash(json!(template))) {
         return Verdict::Outdated;
     }
+
     // The limits for a Pod count from the time at which it got a machine, which an autoscaler may have to
     // start first.
     let started = pod.status.as_ref().and_then(|status| status.start_time.clone());
@@ -103,6 +121,7 @@ pub(super) fn verdict(snapshot: &Snapshot, pod: &Pod, template: &PodTemplateSpec
     let since = started.or(pod.creation_timestamp());
     let age_s = since.map_or(0, |since| snapshot.now.duration_since(since.0).as_secs());
     let deadline_s = i64::from(snapshot.cluster.spec.progress_deadline_seconds);
+
     let problem = problem(pod).filter(|why| !crate::observed::STARTING.contains(&why.as_str()));
     match problem {
         _ if phase(pod) == "Succeeded" => Verdict::Passed,

@@ -2,7 +2,7 @@
 
 use super::MANAGER;
 use super::check;
-use super::plan::{Plan, Step};
+use super::plan::{ReconcilePlan, Step};
 use super::report::{self, Reason, State};
 use super::snapshot::{Snapshot, api_of, describe};
 use crate::context::{Context, failed};
@@ -21,7 +21,7 @@ const NOTE_BYTES_MAX: usize = 1024;
 pub(super) async fn execute(
     context: &Context,
     snapshot: &Snapshot,
-    mut plan: Plan,
+    mut plan: ReconcilePlan,
 ) -> Outcome<Option<State>> {
     let mut cluster = snapshot.cluster.clone();
     let mut status = cluster.status.clone().unwrap_or_default();
@@ -31,9 +31,12 @@ pub(super) async fn execute(
             status.restarted_pod = Some(uid.clone());
         }
     }
+
+    // The compare-and-swap precedes all other writes, so that only one operator acts on this snapshot.
     if !plan.steps.is_empty() && !swap_status(context, &mut cluster, &status).await? {
         return Ok(None);
     }
+
     for step in &plan.steps {
         let (reason, what) = describe_step(step);
         match perform(context, step).await {
@@ -44,29 +47,33 @@ pub(super) async fn execute(
             }
             Err(StepError::Kubernetes(kube::Error::Api(error))) => {
                 let why = if error.code == 404 { "its CRD is not installed" } else { &error.message };
-                plan.states
-                    .push(State { reason: Reason::StepFailed, message: format!("{what} failed: {why}") });
+                let message = format!("{what} failed: {why}");
+                plan.states.push(State { reason: Reason::StepFailed, message });
             }
             Err(StepError::Kubernetes(error)) => return Err(failed("write to the API server", &error)),
             // The leader rejects the deletion of a role until it has seen that the role is no longer
             // declared.
             Err(StepError::Node(why)) => {
-                plan.states
-                    .insert(0, State { reason: Reason::Updating, message: format!("{what} failed: {why}") });
+                let message = format!("{what} failed: {why}");
+                plan.states.insert(0, State { reason: Reason::Updating, message });
             }
         }
+
+        // The remaining steps were planned for the StatefulSet as it was.
         if step.updates_stateful_set() {
             break;
         }
     }
 
-    let before = status.conditions.first().cloned();
+    let old_ready = status.conditions.first().cloned();
     let state = report::update(&mut status, snapshot, plan.states);
     if cluster.status.as_ref() != Some(&status) && !swap_status(context, &mut cluster, &status).await? {
         return Ok(None);
     }
+
+    // Publish an Event only if the reason of the `Ready` condition has changed.
     let reason = format!("{:?}", state.reason);
-    if before.is_none_or(|ready| ready.reason != reason) {
+    if old_ready.is_none_or(|ready| ready.reason != reason) {
         let type_ = if state.reason.is_failure() { EventType::Warning } else { EventType::Normal };
         publish(context, &cluster, type_, &reason, &state.message).await;
     }
@@ -85,11 +92,8 @@ pub(super) async fn report_failure(context: &Context, Failure(why): &Failure) ->
 /// Writes the status unless the resource has changed since `cluster` was read, and returns whether it did.
 async fn swap_status(context: &Context, cluster: &mut BalsaCluster, status: &ClusterStatus) -> Outcome<bool> {
     let patch = json!({"metadata": {"resourceVersion": cluster.resource_version()}, "status": status});
-    match context
-        .api::<BalsaCluster>()
-        .patch_status(&context.name, &PatchParams::apply(MANAGER), &Patch::Merge(patch))
-        .await
-    {
+    let clusters = context.api::<BalsaCluster>();
+    match clusters.patch_status(&context.name, &PatchParams::apply(MANAGER), &Patch::Merge(patch)).await {
         Ok(updated) => {
             *cluster = updated;
             Ok(true)
@@ -112,6 +116,7 @@ async fn perform(context: &Context, step: &Step) -> Result<bool, StepError> {
     let params = PatchParams::apply(MANAGER);
     // A precondition keeps a late request from deleting a replacement with the same name.
     let only = |uid| DeleteParams::background().preconditions(Preconditions { uid, resource_version: None });
+
     match step {
         Step::Create(object) => drop(api_of(context, object).create(&PostParams::default(), object).await?),
         Step::Apply(object) => {
@@ -124,7 +129,8 @@ async fn perform(context: &Context, step: &Step) -> Result<bool, StepError> {
             api_of(context, patch).patch(&patch.name_any(), &params, &Patch::Merge(patch)).await?;
         }
         Step::Check(pod) => {
-            let (pods, params) = (context.pods(), PostParams::default());
+            let pods = context.pods();
+            let params = PostParams::default();
             match pods.create(&params, &check::with_small_resources(pod)).await {
                 // A LimitRange may forbid the small resources, but must allow those of a member.
                 Err(kube::Error::Api(error)) if error.code == 403 => pods.create(&params, pod).await?,
@@ -148,7 +154,8 @@ async fn perform(context: &Context, step: &Step) -> Result<bool, StepError> {
     Ok(true)
 }
 
-/// Returns whether an error status means a concurrent modification of the step's object.
+/// Returns whether an error status means a concurrent modification of the step's object. Server-side apply
+/// creates a missing object, so its status 404 means that the object's CRD is missing.
 fn is_stale(step: &Step, code: u16) -> bool {
     code == 409 || code == 404 && !matches!(step, Step::Apply(_))
 }
@@ -172,6 +179,7 @@ async fn publish(context: &Context, cluster: &BalsaCluster, type_: EventType, re
     tracing::info!(reason, note);
     let note = Some(note[..note.floor_char_boundary(NOTE_BYTES_MAX)].to_owned());
     let event = Event { type_, reason: reason.into(), note, action: "Reconcile".into(), secondary: None };
+
     // A shared recorder would merge Events that differ only in their text.
     let recorder = Recorder::new(context.client.clone(), MANAGER.into());
     if let Err(error) = recorder.publish(&event, &cluster.object_ref(&())).await {

@@ -42,6 +42,7 @@ impl Metrics {
                 conditions.with_label_values(&labels).set(i64::from(condition.status == "True"));
             }
         }
+
         let registry = Registry::new();
         registry.register(Box::new(conditions))?;
         registry.register(Box::new(self.duration.clone()))?;

@@ -7,7 +7,7 @@ use super::report::{Reason, State};
 use super::rollout::RETRY;
 use super::snapshot::{Snapshot, describe, kind};
 use crate::objects::compare::{difference, quantity};
-use crate::objects::{erase, roles, typed};
+use crate::objects::{Installation, erase, roles, typed};
 use crate::observed::{Observed, Set};
 use crate::status::{SHARED_SERVICES_ADVICE, shared_services};
 use crate::upgrade::{Restart, next_restart};
@@ -25,8 +25,9 @@ const APPLIED_HASH: &str = "balsa.kv/applied-hash";
 /// survives `kubectl delete --cascade=orphan`.
 const OWNER: &str = "balsa.kv/cluster";
 
+/// The result of planning one reconciliation.
 #[derive(Debug, Default)]
-pub(super) struct Plan {
+pub(super) struct ReconcilePlan {
     /// The configuration to store in the status.
     pub(super) accepted: Option<Accepted>,
     pub(super) steps: Vec<Step>,
@@ -45,28 +46,27 @@ pub(super) enum Step {
     Annotate(DynamicObject),
     /// Create the Pod of the settings check.
     Check(Box<Pod>),
+    /// Delete an object that is no longer wanted, or the Pod of the settings check.
     Delete(DynamicObject),
     /// Delete the StatefulSet but not its Pods, because its claim template is immutable.
     Orphan(DynamicObject),
-    Expand {
-        claim: String,
-        size: String,
-    },
-    Restart {
-        pod: String,
-        uid: String,
-    },
-    DeleteRole {
-        role: String,
-        leader: u32,
-    },
+    /// Request a larger volume.
+    Expand { claim: String, size: String },
+    /// Delete a Pod, so that the StatefulSet recreates it from the current template.
+    Restart { pod: String, uid: String },
+    /// Delete an RBAC role through the node in the slot `leader`.
+    DeleteRole { role: String, leader: u32 },
 }
 
-pub(super) fn plan(snapshot: &Snapshot) -> Plan {
-    let mut plan = Plan { accepted: snapshot.accepted.clone(), ..Plan::default() };
+/// Plans one reconciliation.
+pub(super) fn plan(snapshot: &Snapshot) -> ReconcilePlan {
+    let mut plan = ReconcilePlan { accepted: snapshot.accepted.clone(), ..ReconcilePlan::default() };
     match &snapshot.observed.set {
         Some(set) if set.is_paused => {
-            plan.accepted.iter_mut().for_each(Accepted::reset_deadline);
+            if let Some(accepted) = &mut plan.accepted {
+                accepted.reset_deadline();
+            }
+
             let cancel = snapshot.observed.command("scale N");
             let advice = format!("If it was interrupted, run it again, or cancel it with `{cancel}`.");
             plan.report(Reason::Paused, format!("A recovery or restore is in progress. {advice}"));
@@ -77,13 +77,12 @@ pub(super) fn plan(snapshot: &Snapshot) -> Plan {
         Some(set) if set.being_deleted => plan.report(Reason::Updating, "The StatefulSet is being replaced."),
         _ => {
             if !snapshot.observed.same_selector.is_empty() {
-                plan.report(
-                    Reason::NameConflict,
-                    format!("{} {SHARED_SERVICES_ADVICE}", shared_services(&snapshot.observed)),
-                );
+                let conflict = shared_services(&snapshot.observed);
+                plan.report(Reason::NameConflict, format!("{conflict} {SHARED_SERVICES_ADVICE}"));
             }
+
             // An invalid spec does not stop the maintenance of the accepted configuration.
-            for part in [Plan::validate, Plan::converge] {
+            for part in [ReconcilePlan::validate, ReconcilePlan::converge] {
                 if let Err(Failure(why)) = part(&mut plan, snapshot) {
                     plan.report(Reason::InvalidSpec, format!("{why}."));
                 }
@@ -93,7 +92,7 @@ pub(super) fn plan(snapshot: &Snapshot) -> Plan {
     plan
 }
 
-impl Plan {
+impl ReconcilePlan {
     fn report(&mut self, reason: Reason, message: impl Into<String>) {
         self.states.push(State { reason, message: message.into() });
     }
@@ -102,47 +101,30 @@ impl Plan {
     /// check.
     fn validate(&mut self, snapshot: &Snapshot) -> Outcome<()> {
         let candidate = Accepted::candidate(snapshot)?;
-        let installation = snapshot.installation(&candidate.spec);
-        let mut wanted = installation.supporting(&candidate.template)?;
-        wanted.push(erase(&installation.stateful_set(&candidate.template)));
-        wanted.iter().try_for_each(|object| reject_foreign(snapshot, object))?;
-
-        if snapshot.accepted.is_none() {
-            installation.node_state().iter().try_for_each(|object| reject_foreign_data(snapshot, object))?;
-        }
+        reject_taken_names(snapshot, &candidate)?;
 
         let retry = snapshot.retry();
         if let Some(why) = snapshot.accepted.as_ref().and_then(|old| old.rejection_of(&candidate, retry)) {
             self.delete_check(snapshot);
-            self.accepted.iter_mut().for_each(|accepted| accepted.adopt_independent_fields(&candidate));
-            let Observed { namespace, name, .. } = &snapshot.observed;
-            let next = format!(
-                "Correct the resource, or try the same change again with `kubectl -n {namespace} annotate balsacluster/{name} \
-                 --overwrite {RETRY}={}`.",
-                retry.and_then(|number| number.parse::<u64>().ok()).unwrap_or(0).wrapping_add(1)
-            );
-            self.report(Reason::RolledBack, format!("The change was rolled back, because {why}. {next}"));
+            if let Some(accepted) = &mut self.accepted {
+                accepted.adopt_independent_fields(&candidate);
+            }
+            let advice = retry_advice(snapshot);
+            self.report(Reason::RolledBack, format!("The change was rolled back, because {why}. {advice}"));
             return Ok(());
         }
 
-        let is_stopped = snapshot.observed.set.as_ref().is_some_and(|set| set.replicas == 0);
-        let is_harmless = match &snapshot.accepted {
-            Some(old) => old.template == candidate.template || is_stopped,
-            // An existing cluster must come back as it was, even with a misspelled setting.
-            None => {
-                let has_new_settings = !candidate.spec.config.is_empty() && snapshot.observed.mark.is_none();
-                snapshot.observed.set.is_none() && (!has_new_settings || candidate.spec.replica_count == 0)
-            }
-        };
-        if is_harmless {
+        if is_harmless(snapshot, &candidate) {
             self.delete_check(snapshot);
+        } else if !self.check(snapshot, &candidate.template) {
+            return Ok(());
         }
-        if is_harmless || self.check(snapshot, &candidate.template) {
-            self.accepted = Some(match &snapshot.accepted {
-                Some(old) => old.followed_by(candidate, snapshot.observed.mark.is_some()),
-                None => candidate,
-            });
-        }
+
+        let is_bootstrapped = snapshot.observed.mark.is_some();
+        self.accepted = Some(match &snapshot.accepted {
+            Some(old) => old.followed_by(candidate, is_bootstrapped),
+            None => candidate,
+        });
         Ok(())
     }
 
@@ -168,77 +150,98 @@ impl Plan {
                 return false;
             }
         }
+
         self.report(Reason::Validating, "Checking the new image and settings.");
         false
     }
 
     fn delete_check(&mut self, snapshot: &Snapshot) {
-        let pod = snapshot.check.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
-        self.steps.extend(pod.map(|pod| Step::Delete(erase(pod))));
+        if let Some(pod) = &snapshot.check
+            && pod.metadata.deletion_timestamp.is_none()
+        {
+            self.steps.push(Step::Delete(erase(pod)));
+        }
     }
 
     /// Moves the cluster towards the accepted configuration.
     fn converge(&mut self, snapshot: &Snapshot) -> Outcome<()> {
         let Some(accepted) = self.accepted.clone() else { return Ok(()) };
-        let Accepted { mut spec, template, .. } = accepted.clone();
+
         // A rollout pauses while a newer spec is unchecked or invalid, because that spec may be meant to undo
         // it.
-        let is_superseded = self
-            .states
-            .iter()
-            .any(|state| ![Reason::RolledBack, Reason::NameConflict].contains(&state.reason));
-        let wanted_size = spec.persistence.size.0.clone();
+        let pauses_rollout =
+            |state: &State| ![Reason::RolledBack, Reason::NameConflict].contains(&state.reason);
+        let is_superseded = self.states.iter().any(pauses_rollout);
+
+        // The claim template of an existing StatefulSet is immutable, so a new size is left to `grow`.
+        let mut spec = accepted.spec.clone();
         spec.replica_count = self.replicas(snapshot);
         if let Some(size) = snapshot.observed.set.as_ref().and_then(|set| set.volume_size.clone()) {
             spec.persistence.size.0 = size;
         }
-        let installation = snapshot.installation(&spec);
-        let mut set = installation.stateful_set(&template);
-        set.spec.get_or_insert_default().update_strategy = typed(json!({"type": "OnDelete"}));
-        set.annotations_mut().insert(roles::ANNOTATION.into(), snapshot.declared_roles(&accepted));
-        let (supporting, set) = (installation.supporting(&template)?, erase(&set));
-        supporting.iter().chain([&set]).try_for_each(|object| reject_foreign(snapshot, object))?;
 
-        for mut new in installation.node_state() {
-            if !snapshot.objects.contains_key(&describe(&new)) {
-                new.annotations_mut().extend(record::protection());
-                self.steps.push(Step::Create(new));
-            }
-        }
-        // Roles are recorded before a Pod can declare them, and forgotten only after no Pod can.
-        let mut retired = snapshot.retired_roles(&accepted);
+        let installation = snapshot.installation(&spec);
+        let mut wanted_set = installation.stateful_set(&accepted.template);
+        wanted_set.spec.get_or_insert_default().update_strategy = typed(json!({"type": "OnDelete"}));
+        wanted_set.annotations_mut().insert(roles::ANNOTATION.into(), snapshot.declared_roles(&accepted));
+        let wanted_set = erase(&wanted_set);
+        let supporting = installation.supporting(&accepted.template)?;
+        supporting.iter().chain([&wanted_set]).try_for_each(|object| reject_foreign(snapshot, object))?;
+
+        self.create_node_state(snapshot, &installation);
         let first_write = self.steps.len();
-        for (name, object) in &snapshot.objects {
-            let is_wanted = supporting.iter().chain([&set]).any(|wanted| describe(wanted) == *name);
-            if is_own(snapshot, object) && !is_wanted && object.metadata.deletion_timestamp.is_none() {
-                self.steps.push(Step::Delete(object.clone()));
-            }
-        }
+        self.delete_unwanted(snapshot, &supporting, &wanted_set);
         for object in supporting {
             self.apply(snapshot, object);
         }
-        let live = snapshot.objects.get(&describe(&set));
-        let has_changed = self.apply(snapshot, set);
-        match (&snapshot.observed.set, live) {
-            (Some(set), Some(live)) if !has_changed => {
+        let live_set = snapshot.objects.get(&describe(&wanted_set));
+        let has_changed = self.apply(snapshot, wanted_set);
+
+        // The snapshot describes the StatefulSet before the change, so no Pod is restarted in the same plan.
+        let mut retired = snapshot.retired_roles(&accepted);
+        match (&snapshot.observed.set, live_set) {
+            (Some(set), Some(live_set)) if !has_changed => {
                 let is_complete = self.roll_out(snapshot, set, is_superseded);
                 let has_succeeded =
                     is_complete && self.accepted.as_ref().is_some_and(|it| it.rollout.is_none());
                 if has_succeeded && !is_superseded {
                     self.delete_roles(snapshot, &mut retired);
                 }
-                self.grow(snapshot, set, live, &wanted_size);
+                self.grow(snapshot, set, live_set, &accepted.spec.persistence.size.0);
             }
             _ => self.report(Reason::Updating, "Applying the configuration to the StatefulSet."),
         }
+
+        // Roles are recorded before a Pod can declare them, and forgotten only after no Pod can.
         let patches = snapshot.annotation_patches(&accepted, &retired);
         self.steps.splice(first_write..first_write, patches.into_iter().map(Step::Annotate));
         Ok(())
     }
 
+    /// Creates the missing objects that the nodes fill. They get no owner, because they outlive the resource.
+    fn create_node_state(&mut self, snapshot: &Snapshot, installation: &Installation<'_>) {
+        for mut object in installation.node_state() {
+            if !snapshot.objects.contains_key(&describe(&object)) {
+                object.annotations_mut().extend(record::protection());
+                self.steps.push(Step::Create(object));
+            }
+        }
+    }
+
+    /// Deletes the resource's objects that are neither in `supporting` nor the StatefulSet.
+    fn delete_unwanted(&mut self, snapshot: &Snapshot, supporting: &[DynamicObject], set: &DynamicObject) {
+        for (name, object) in &snapshot.objects {
+            let is_wanted = supporting.iter().chain([set]).any(|wanted| describe(wanted) == *name);
+            if is_own(snapshot, object) && !is_wanted && object.metadata.deletion_timestamp.is_none() {
+                self.steps.push(Step::Delete(object.clone()));
+            }
+        }
+    }
+
     /// Returns the replica count to set now. A reduction waits until the remaining members are healthy.
     fn replicas(&mut self, snapshot: &Snapshot) -> u32 {
-        let (observed, wanted) = (&snapshot.observed, snapshot.cluster.spec.replica_count);
+        let observed = &snapshot.observed;
+        let wanted = snapshot.cluster.spec.replica_count;
         let Some(set) = &observed.set else {
             // A StatefulSet that is recreated must adopt all orphaned Pods.
             let previous = snapshot.cluster.status.as_ref().map_or(0, |status| status.replicas);
@@ -247,6 +250,7 @@ impl Plan {
         if wanted >= set.replicas {
             return wanted;
         }
+
         let why = match (scale::plan(observed, wanted), observed.unhealthy(wanted).first()) {
             (Ok(_), None) => return wanted,
             _ if observed.mark.is_none() => {
@@ -288,6 +292,7 @@ impl Plan {
             let next = "No running Pod is restarted until you undo that change, or add it to the resource.";
             self.report(Reason::ForeignChange, format!("The StatefulSet was changed in {change}. {next}"));
         }
+
         // Failed Pods are still replaced, and a failed rollout is still abandoned, because the quorum may
         // depend on it.
         let is_paused = is_superseded || snapshot.foreign_change.is_some();
@@ -295,6 +300,7 @@ impl Plan {
             self.report(Reason::Updating, "Returning to the previous configuration.");
             return false;
         }
+
         let chosen = snapshot.cluster.status.as_ref().and_then(|status| status.restarted_pod.as_deref());
         match next_restart(observed, set, chosen) {
             Restart::Pod(pod) if is_paused && pod.failure().is_none() => {}
@@ -320,6 +326,7 @@ impl Plan {
         let Some(leader) = snapshot.observed.leader().filter(|_| !retired.is_empty()) else { return };
         let names = Vec::from_iter(retired.clone()).join(", ");
         self.report(Reason::Updating, format!("Deleting the roles that are no longer declared: {names}."));
+
         if let Some(roles) = &snapshot.observed.roles {
             // `anonymous` is listed even after its deletion, without rules.
             let existing = || roles.iter().filter(|role| role.role != "anonymous" || !role.allow.is_empty());
@@ -332,35 +339,63 @@ impl Plan {
 
     /// Expands the claims, and then replaces the StatefulSet, so that new members get the new size too.
     fn grow(&mut self, snapshot: &Snapshot, set: &Set, live: &DynamicObject, size: &str) {
+        let observed = &snapshot.observed;
         let amount = |size: &Option<String>| size.as_deref().and_then(quantity);
-        let requests = snapshot.observed.claims.iter().map(|claim| amount(&claim.requested));
-        if amount(&set.volume_size) > quantity(size) && requests.min().flatten() > quantity(size) {
+        let wanted = quantity(size);
+
+        let smallest_request = observed.claims.iter().map(|claim| amount(&claim.requested)).min().flatten();
+        if amount(&set.volume_size) > wanted && smallest_request > wanted {
             let current = set.volume_size.as_deref().unwrap_or_default();
-            return self.report(
+            self.report(
                 Reason::InvalidSpec,
                 format!("Volumes cannot shrink: set persistence.size to {current}."),
             );
+            return;
         }
-        for claim in
-            snapshot.observed.claims.iter().filter(|claim| claim.bound && claim.ordinal < set.replicas)
-        {
-            if amount(&claim.requested) < quantity(size) {
+
+        for claim in observed.claims.iter().filter(|claim| claim.bound && claim.ordinal < set.replicas) {
+            if amount(&claim.requested) < wanted {
                 self.steps.push(Step::Expand { claim: claim.name.clone(), size: size.to_owned() });
             }
-            if amount(&claim.capacity) < quantity(size) {
-                let (name, namespace) = (&claim.name, &snapshot.observed.namespace);
-                let see = format!("`kubectl -n {namespace} describe pvc {name}`");
+            if amount(&claim.capacity) < wanted {
+                let name = &claim.name;
+                let see = format!("`kubectl -n {} describe pvc {name}`", observed.namespace);
                 self.report(Reason::Resizing, format!("Waiting for {name} to grow to {size}; see {see}."));
             }
         }
-        if amount(&set.volume_size) != quantity(size) {
+
+        if amount(&set.volume_size) != wanted {
             // Nothing recreates a Pod while the StatefulSet is missing, so all other work comes first.
-            if self.states.is_empty() && snapshot.observed.unhealthy(set.replicas).is_empty() {
+            if self.states.is_empty() && observed.unhealthy(set.replicas).is_empty() {
                 self.steps.push(Step::Orphan(live.clone()));
             }
             self.report(Reason::Resizing, format!("Changing the StatefulSet's volume size to {size}."));
         }
     }
+}
+
+/// Returns whether `candidate` can be accepted without the settings check.
+fn is_harmless(snapshot: &Snapshot, candidate: &Accepted) -> bool {
+    let observed = &snapshot.observed;
+    if let Some(old) = &snapshot.accepted {
+        let is_stopped = observed.set.as_ref().is_some_and(|set| set.replicas == 0);
+        return old.template == candidate.template || is_stopped;
+    }
+
+    // An existing cluster must come back as it was, even with a misspelled setting.
+    let has_new_settings = !candidate.spec.config.is_empty() && observed.mark.is_none();
+    observed.set.is_none() && (!has_new_settings || candidate.spec.replica_count == 0)
+}
+
+/// Returns the advice after a rollback, with a new value for the retry annotation.
+fn retry_advice(snapshot: &Snapshot) -> String {
+    let Observed { namespace, name, .. } = &snapshot.observed;
+    let attempt = snapshot.retry().and_then(|number| number.parse::<u64>().ok()).unwrap_or(0);
+    format!(
+        "Correct the resource, or try the same change again with `kubectl -n {namespace} annotate balsacluster/{name} \
+         --overwrite {RETRY}={}`.",
+        attempt.wrapping_add(1)
+    )
 }
 
 fn name_conflict(snapshot: &Snapshot) -> String {
@@ -373,6 +408,21 @@ fn name_conflict(snapshot: &Snapshot) -> String {
 
 fn is_own(snapshot: &Snapshot, object: &DynamicObject) -> bool {
     object.annotations().get(OWNER) == snapshot.cluster.metadata.name.as_ref()
+}
+
+/// Fails if one of the objects for `candidate` already exists and belongs to someone else.
+fn reject_taken_names(snapshot: &Snapshot, candidate: &Accepted) -> Outcome<()> {
+    let installation = snapshot.installation(&candidate.spec);
+    let mut wanted = installation.supporting(&candidate.template)?;
+    wanted.push(erase(&installation.stateful_set(&candidate.template)));
+    wanted.iter().try_for_each(|object| reject_foreign(snapshot, object))?;
+
+    // The objects that the nodes fill have no owner annotation. Once a spec is accepted, they count as its
+    // own.
+    if snapshot.accepted.is_none() {
+        installation.node_state().iter().try_for_each(|object| reject_foreign_data(snapshot, object))?;
+    }
+    Ok(())
 }
 
 /// Fails if the name of `object` is taken, for example by a Helm release or by the application's own Service.

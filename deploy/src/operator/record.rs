@@ -68,34 +68,43 @@ impl Snapshot {
         let mut patches = Vec::new();
         for object in self.installation(&accepted.spec).node_state() {
             let Some(live) = self.objects.get(&describe(&object)) else { continue };
+
+            // A protective annotation that is already there keeps its value.
             let mut wanted = protection();
             wanted.retain(|key, _| !live.annotations().contains_key(key));
             if describe(live) == self.mark_name() && self.observed.mark.is_some() {
-                wanted.insert(ROLES.into(), json!(retired | &self.current_roles(accepted)).to_string());
-                let has_run = accepted.rollout.is_none() && self.observed.leader().is_some();
-                if let Some(image) = accepted.image().filter(|_| has_run) {
-                    wanted.insert(IMAGE.into(), image.into());
-                    wanted.insert(FOLLOWS_ROLES.into(), roles::follows(&accepted.template).to_string());
-                }
+                wanted.extend(self.mark_annotations(accepted, retired));
             }
+
             if wanted.iter().any(|(key, value)| live.annotations().get(key) != Some(value)) {
-                let metadata = json!({
+                let metadata = typed(json!({
                     "name": live.name_any(), "resourceVersion": live.resource_version(), "annotations": wanted,
-                });
-                patches.push(DynamicObject {
-                    types: object.types,
-                    metadata: typed(metadata),
-                    data: json!({}),
-                });
+                }));
+                patches.push(DynamicObject { types: object.types, metadata, data: json!({}) });
             }
         }
+
         for claim in self.observed.claims.iter().filter(|claim| !claim.is_protected) {
             let metadata = json!({"name": claim.name, "annotations": protection()});
-            patches.push(typed(
-                json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata}),
-            ));
+            let patch = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata});
+            patches.push(typed(patch));
         }
         patches
+    }
+
+    /// Returns the annotations with which the bootstrap mark records the roles and the image.
+    fn mark_annotations(&self, accepted: &Accepted, retired: &BTreeSet<String>) -> BTreeMap<String, String> {
+        let mut annotations = BTreeMap::new();
+        annotations.insert(ROLES.to_owned(), json!(retired | &self.current_roles(accepted)).to_string());
+
+        // A resource that is applied again starts with the recorded image, so that image must be known to
+        // work.
+        let has_run = accepted.rollout.is_none() && self.observed.leader().is_some();
+        if has_run && let Some(image) = accepted.image() {
+            annotations.insert(IMAGE.to_owned(), image.to_owned());
+            annotations.insert(FOLLOWS_ROLES.to_owned(), roles::follows(&accepted.template).to_string());
+        }
+        annotations
     }
 }
 

@@ -6,7 +6,7 @@
 use super::accepted::{Accepted, Rollout, hash};
 use super::snapshot::Snapshot;
 use crate::observed::{Observed, Pod, Set};
-use balsa_wire::cluster::{Health, Phase};
+use balsa_wire::cluster::{Health, Phase, quorum_size};
 use kube::ResourceExt;
 use serde_json::json;
 
@@ -26,9 +26,11 @@ impl Accepted {
             Some(Rollout::Running { .. }) if self.template == next.template => {
                 return Accepted { rollout: self.rollout.clone(), ..next };
             }
+            // This configuration has not proved itself, so the one before it stays the last good one.
             Some(Rollout::Running { last_good, .. }) => last_good.clone(),
             _ => Box::new(Accepted { rollout: None, ..self.clone() }),
         };
+
         let can_return = is_bootstrapped && last_good.template != next.template;
         Accepted { rollout: can_return.then_some(Rollout::Running { last_good, down_since_s: None }), ..next }
     }
@@ -36,15 +38,12 @@ impl Accepted {
     /// Returns why the template of `candidate` was rolled back, unless the annotation `retry` has been set
     /// since.
     pub(super) fn rejection_of(&self, candidate: &Accepted, retry: Option<&str>) -> Option<&str> {
-        match &self.rollout {
-            Some(Rollout::RolledBack { template_hash, why, retry: before })
-                if *template_hash == hash(json!(candidate.template))
-                    && (retry.is_none() || retry == before.as_deref()) =>
-            {
-                Some(why)
-            }
-            _ => None,
-        }
+        let Some(Rollout::RolledBack { template_hash, why, retry: before }) = &self.rollout else {
+            return None;
+        };
+        let is_same_template = *template_hash == hash(json!(candidate.template));
+        let is_retried = retry.is_some() && retry != before.as_deref();
+        (is_same_template && !is_retried).then_some(why.as_str())
     }
 
     /// Takes the fields from `newer` that do not affect the Pods, and that a rollback therefore leaves alone.
@@ -65,39 +64,57 @@ impl Accepted {
     /// Follows a running rollout, and ends it if it has succeeded or failed. `set` must have the accepted
     /// template. Returns whether the configuration was rolled back.
     pub(super) fn supervise(&mut self, snapshot: &Snapshot, set: &Set) -> bool {
-        let (observed, now) = (&snapshot.observed, snapshot.now);
+        let observed = &snapshot.observed;
         let Some(Rollout::Running { last_good, down_since_s }) = &mut self.rollout else { return false };
+
         let is_updated = |pod: &Pod| pod.revision == set.revision;
         if observed.is_healthy(set.replicas) && observed.pods.iter().all(is_updated) {
             self.rollout = None;
             return false;
         }
+
+        // The deadline runs while a Pod is missing, or is updated but not ready.
         let is_down = |ordinal: &u32| observed.pod(*ordinal).is_none_or(|pod| is_updated(pod) && !pod.ready);
         let down: Vec<u32> = (0..set.replicas).filter(is_down).collect();
-        // A Pod whose host is cordoned or lost would not start with the previous template either, so it has
-        // no deadline.
-        let has_host = |ordinal: &u32| observed.pod(*ordinal).is_none_or(|pod| pod.host_obstacle.is_none());
-        *down_since_s = down.iter().any(has_host).then(|| down_since_s.unwrap_or(now.as_second()));
+        let is_waiting = down.iter().any(|ordinal| has_host(observed, *ordinal));
+        let now_s = snapshot.now.as_second();
+        *down_since_s = is_waiting.then_some(down_since_s.unwrap_or(now_s));
+
         let deadline_s = i64::from(self.spec.progress_deadline_seconds);
-        let is_late = down_since_s.is_some_and(|since_s| now.as_second() - since_s >= deadline_s);
+        let is_late = down_since_s.is_some_and(|since_s| now_s - since_s >= deadline_s);
         let is_urgent = is_quorum_at_stake(observed, set);
-        let why = down.into_iter().find_map(|ordinal| {
-            let why = match observed.pod(ordinal) {
-                Some(pod) if is_late && has_host(&ordinal) => obstacle(observed, pod)?,
-                Some(pod) if is_urgent => pod.failure()?,
-                None if is_late => "Kubernetes does not create the Pod; see the StatefulSet's events",
-                _ => return None,
-            };
-            Some(format!("{}-{ordinal} did not start: {}", observed.name, why.trim_end_matches('.')))
-        });
-        let Some(why) = why else { return false };
+        let failure =
+            down.into_iter().find_map(|ordinal| start_failure(observed, ordinal, is_late, is_urgent));
+        let Some(why) = failure else { return false };
+
+        // Return to the last good configuration, and remember the failed template so that it is not tried
+        // again.
         let mut restored = (**last_good).clone();
         restored.adopt_independent_fields(self);
-        let (template_hash, retry) = (hash(json!(self.template)), snapshot.retry().map(str::to_owned));
+        let template_hash = hash(json!(self.template));
+        let retry = snapshot.retry().map(str::to_owned);
         restored.rollout = Some(Rollout::RolledBack { template_hash, why, retry });
         *self = restored;
         true
     }
+}
+
+/// Returns whether no host stands in the way of a Pod. A Pod whose host is cordoned or lost would not start
+/// with the previous template either, so it has no deadline.
+fn has_host(observed: &Observed, ordinal: u32) -> bool {
+    observed.pod(ordinal).is_none_or(|pod| pod.host_obstacle.is_none())
+}
+
+/// Returns why a Pod that is down fails the rollout, or `None` if it may still start. `is_late` means that
+/// the deadline has passed, and `is_urgent` that the quorum is at stake.
+fn start_failure(observed: &Observed, ordinal: u32, is_late: bool, is_urgent: bool) -> Option<String> {
+    let why = match observed.pod(ordinal) {
+        Some(pod) if is_late && has_host(observed, ordinal) => obstacle(observed, pod)?,
+        Some(pod) if is_urgent => pod.failure()?,
+        None if is_late => "Kubernetes does not create the Pod; see the StatefulSet's events",
+        _ => return None,
+    };
+    Some(format!("{}-{ordinal} did not start: {}", observed.name, why.trim_end_matches('.')))
 }
 
 /// Returns why an unready Pod does not count as started. A node that only lacks a leader, or is catching up,
@@ -107,6 +124,7 @@ fn obstacle<'a>(observed: &Observed, pod: &'a Pod) -> Option<&'a str> {
     let is_unreachable = members.clone().any(|it| it.slot == pod.ordinal && it.health == Health::Unreachable);
     let is_healthy =
         members.clone().any(|it| it.slot == pod.ordinal && it.health == Health::Healthy && it.lag == Some(0));
+
     pod.problem
         .as_deref()
         .or(is_unreachable.then_some("the leader cannot reach it"))
@@ -119,6 +137,10 @@ fn is_quorum_at_stake(observed: &Observed, set: &Set) -> bool {
     let voters = observed.voters();
     let is_running =
         |pod: &&Pod| !pod.being_deleted && pod.view.as_ref().is_some_and(|it| it.phase == Phase::Running);
-    let mut running = voters.iter().filter_map(|slot| observed.pod(*slot)).filter(is_running);
-    running.clone().count() <= voters.len() / 2 && running.any(|pod| pod.revision != set.revision)
+    let running: Vec<&Pod> =
+        voters.iter().filter_map(|slot| observed.pod(*slot)).filter(is_running).collect();
+
+    let has_quorum = running.len() >= quorum_size(voters.len());
+    let previous_template_works = running.iter().any(|pod| pod.revision != set.revision);
+    !has_quorum && previous_template_works
 }

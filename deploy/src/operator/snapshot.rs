@@ -26,6 +26,7 @@ const INITIAL_SIZE_MAX: u32 = 9;
 /// The annotation with which `kubectl rollout restart` asks for a restart. It changes nothing else.
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
+/// A resource, and the state of everything that belongs to it.
 #[derive(Clone)]
 pub(super) struct Snapshot {
     pub(super) cluster: BalsaCluster,
@@ -69,13 +70,13 @@ impl Snapshot {
             (None, None) => (size, self.recorded_image().unwrap_or(&self.defaults.image)),
         };
         let pull_secrets = self.accepted.as_ref().map_or(&self.defaults.pull_secrets, |it| &it.pull_secrets);
-        let Observed { name, namespace, .. } = &self.observed;
         let image_with_inline_roles = match (&self.accepted, &self.observed.set) {
             (Some(accepted), _) => accepted.image().filter(|_| !roles::follows(&accepted.template)),
             (None, Some(set)) => Some(set.image.as_str()).filter(|_| !set.follows_roles),
             (None, None) => self.recorded_image_with_inline_roles(),
         };
-        let manager = MANAGER;
+
+        let Observed { name, namespace, .. } = &self.observed;
         Installation {
             name,
             namespace,
@@ -84,7 +85,7 @@ impl Snapshot {
             default_image,
             pull_secrets,
             image_with_inline_roles,
-            manager,
+            manager: MANAGER,
         }
     }
 
@@ -98,12 +99,16 @@ impl Snapshot {
     /// Returns the roles that the StatefulSet should declare. They follow the resource even while another of
     /// its changes is unchecked, invalid or rolled back, because a revocation must not wait.
     pub(super) fn declared_roles(&self, accepted: &Accepted) -> String {
+        if let Ok(roles) = self.valid_roles() {
+            return roles;
+        }
+
+        // Invalid roles leave the previous ones in effect.
         let set = self.objects.get(&format!("StatefulSet {}", self.observed.name));
-        let current = || set?.annotations().get(roles::ANNOTATION).cloned();
-        self.valid_roles()
-            .ok()
-            .or_else(current)
-            .unwrap_or_else(|| self.installation(&accepted.spec).roles().to_string())
+        match set.and_then(|set| set.annotations().get(roles::ANNOTATION)) {
+            Some(current) => current.clone(),
+            None => self.installation(&accepted.spec).roles().to_string(),
+        }
     }
 }
 
@@ -116,6 +121,7 @@ pub(super) async fn read(context: &mut Context, defaults: &Defaults) -> Outcome<
     let Some(cluster) = cluster.filter(|cluster| cluster.metadata.deletion_timestamp.is_none()) else {
         return Ok(None);
     };
+
     let mut snapshot = Snapshot {
         accepted: Accepted::of(&cluster),
         cluster,
@@ -131,34 +137,18 @@ pub(super) async fn read(context: &mut Context, defaults: &Defaults) -> Outcome<
         defaults: defaults.clone(),
         now: Timestamp::now(),
     };
+    read_objects(context, &mut snapshot).await?;
+    read_secrets(context, &mut snapshot).await?;
 
-    // Optional objects are always read, so that they can be deleted when they are disabled.
-    let mut everything = ClusterSpec::default();
-    everything.metrics.service_monitor.enabled = true;
-    everything.metrics.prometheus_rule.enabled = true;
-    everything.metrics.dashboard.enabled = true;
-    let installation = snapshot.installation(&everything);
-    for object in [installation.node_state(), installation.supporting(&PodTemplateSpec::default())?].concat()
-    {
-        match api_of(context, &object).get(&object.name_any()).await {
-            Ok(found) => drop(snapshot.objects.insert(describe(&object), found)),
-            Err(kube::Error::Api(status)) if status.code == 404 => {}
-            Err(error) => return Err(failed(&format!("read {}", describe(&object)), &error)),
-        }
-    }
-    let template = snapshot.installation(&snapshot.cluster.spec).pod_template().unwrap_or_default();
-    for name in secret_references(&template).into_keys() {
-        if let Some(secret) = context.get::<Secret>(&name).await? {
-            snapshot.secrets.insert(name, secret.data.unwrap_or_default());
-        }
-    }
-
+    // The requests to the nodes need the token.
     let spec = snapshot.accepted.as_ref().map_or(&snapshot.cluster.spec, |accepted| &accepted.spec);
     context.token = context.get(&snapshot.installation(spec).key_secret()).await?.and_then(admin_token);
+
     let set = context.get(&context.name).await?;
     let own_pods = ListParams::default().labels(&format!("{INSTANCE}={}", context.name));
     snapshot.observed = context.observe_set(set.as_ref(), &own_pods).await?;
     snapshot.objects.extend(set.as_ref().map(erase).map(|set| (describe(&set), set)));
+
     if set.is_none() {
         snapshot.observed.same_selector = other_sets(context, &snapshot).await?;
     }
@@ -175,12 +165,44 @@ pub(super) async fn read(context: &mut Context, defaults: &Defaults) -> Outcome<
     Ok(Some(snapshot))
 }
 
+/// Adds the existing objects that have one of the installation's names, except the StatefulSet.
+async fn read_objects(context: &Context, snapshot: &mut Snapshot) -> Outcome<()> {
+    // Optional objects are always read, so that they can be deleted when they are disabled.
+    let mut everything = ClusterSpec::default();
+    everything.metrics.service_monitor.enabled = true;
+    everything.metrics.prometheus_rule.enabled = true;
+    everything.metrics.dashboard.enabled = true;
+    let installation = snapshot.installation(&everything);
+    let objects = [installation.node_state(), installation.supporting(&PodTemplateSpec::default())?].concat();
+
+    for object in objects {
+        match api_of(context, &object).get(&object.name_any()).await {
+            Ok(found) => drop(snapshot.objects.insert(describe(&object), found)),
+            Err(kube::Error::Api(status)) if status.code == 404 => {}
+            Err(error) => return Err(failed(&format!("read {}", describe(&object)), &error)),
+        }
+    }
+    Ok(())
+}
+
+/// Adds the existing Secrets that the spec's variables come from.
+async fn read_secrets(context: &Context, snapshot: &mut Snapshot) -> Outcome<()> {
+    // If the spec is invalid, the plan reports that.
+    let template = snapshot.installation(&snapshot.cluster.spec).pod_template().unwrap_or_default();
+    for name in secret_references(&template).into_keys() {
+        if let Some(secret) = context.get::<Secret>(&name).await? {
+            snapshot.secrets.insert(name, secret.data.unwrap_or_default());
+        }
+    }
+    Ok(())
+}
+
 /// Returns the StatefulSets that have the resource's selector. They count even without Pods, because they may
 /// be scaled up.
 async fn other_sets(context: &Context, snapshot: &Snapshot) -> Outcome<BTreeSet<String>> {
     let labels = snapshot.installation(&snapshot.cluster.spec).labels("node");
-    let (sets, selection) =
-        (context.sets(), ListParams::default().labels_from(&labels.into_iter().collect()));
+    let sets = context.sets();
+    let selection = ListParams::default().labels_from(&labels.into_iter().collect());
     let found = context.send_idempotent("list StatefulSets", || sets.list_metadata(&selection)).await?;
     Ok(found.iter().map(ResourceExt::name_any).filter(|name| *name != context.name).collect())
 }
@@ -201,6 +223,7 @@ async fn foreign_change(
     if others.is_empty() {
         return Ok(None);
     }
+
     // A dry run gives the accepted template the same defaults and admission changes as the stored one.
     let mut replacement = json!(template);
     replacement["$patch"] = json!("replace");
@@ -212,6 +235,7 @@ async fn foreign_change(
         Err(kube::Error::Api(status)) if status.code == 422 => return Ok(None),
         Err(error) => return Err(failed("compare the StatefulSet with the resource", &error)),
     };
+
     let mut stored = set.spec.clone().unwrap_or_default().template;
     stored.metadata.get_or_insert_default().annotations.get_or_insert_default().remove(RESTARTED_AT);
     let path = difference(&json!(stored), &expected["template"]);

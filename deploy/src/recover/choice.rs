@@ -3,6 +3,7 @@
 use super::Cause;
 use crate::observed::BootstrapMark;
 use crate::{Failure, Outcome};
+use balsa_wire::cluster::quorum_size;
 use balsa_wire::repair::{RecoveryAnswer, RecoveryLook};
 use std::cmp::Reverse;
 
@@ -37,6 +38,7 @@ impl Choice {
 }
 
 /// A volume that holds a member's data.
+#[derive(Clone, Copy)]
 struct Volume<'a> {
     slot: u32,
     found: &'a RecoveryAnswer,
@@ -50,17 +52,88 @@ impl Volume<'_> {
     }
 }
 
-/// Chooses the volume to recover from. Volumes are ranked by, in order: belonging to a cluster that was not
-/// abandoned, the cluster's generation (which grows with each recovery), belonging to the cluster in the
-/// bootstrap ConfigMap, and the term and index of the last log entry.
+/// How recent a volume's data is. The fields are compared in order, and the highest rank wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// Whether the volume's cluster was not abandoned.
+    is_active: bool,
+    /// Whether the cluster was abandoned, but the bootstrap mark names it. Among abandoned clusters, that one
+    /// was active last.
+    was_active_last: bool,
+    /// The cluster's generation, which grows with each recovery. The higher generation has all the data,
+    /// regardless of Raft terms.
+    generation: Option<u64>,
+    /// Whether the bootstrap mark names the cluster.
+    is_marked: bool,
+    /// The term and index of the last log entry, as in a Raft election (thesis 3.6.1).
+    last_entry: (u64, u64),
+}
+
+impl Rank {
+    fn of(volume: &Volume<'_>, volumes: &[Volume<'_>], mark: &BootstrapMark) -> Rank {
+        let RecoveryAnswer { cluster, last_term, last_index, .. } = volume.found;
+        let is_active = !mark.gave_up(cluster);
+        let is_marked = mark.cluster.as_ref() == Some(cluster);
+
+        // Use the highest generation on any volume of the cluster, because some members may not have reached
+        // it.
+        let of_cluster = volumes.iter().filter(|other| other.found.cluster == *cluster);
+        let generation = of_cluster.map(|other| other.found.generation).max();
+
+        let was_active_last = !is_active && is_marked;
+        Rank { is_active, was_active_last, generation, is_marked, last_entry: (*last_term, *last_index) }
+    }
+}
+
+/// Chooses the volume to continue from by its [`Rank`], and decides whether it needs a recovery.
 ///
-/// Fails if a volume could not be inspected, because it might hold the most recent data, or if the operator
+/// Fails if a volume could not be inspected, because it might hold the most recent data, or if the user
 /// has to resolve a conflict.
 pub(super) fn choose(
     inspections: &[(u32, Outcome<RecoveryLook>)],
     mark: &BootstrapMark,
     cause: Cause,
 ) -> Outcome<Choice> {
+    let volumes = member_volumes(inspections)?;
+    let survivor = select_survivor(&volumes, mark)?;
+    let cluster = &survivor.found.cluster;
+    if cause == Cause::QuorumLoss {
+        reject_superseded(cluster, mark)?;
+    }
+
+    // Always finish an interrupted recovery, even if the surviving volumes form a quorum. `select_survivor`
+    // ensures that no volume has more recent data than the one that the recovery chose.
+    let is_quorum = cause == Cause::QuorumLoss && !survivor.begun && has_quorum(&volumes, survivor.found);
+    let successor = survivor.found.new_cluster.clone().filter(|_| survivor.begun);
+
+    // Every known cluster is abandoned, except the one that is restarted or created.
+    let mut abandoned = known_clusters(&volumes, mark);
+    abandoned.retain(|other| {
+        let is_restarted = is_quorum && other == cluster;
+        !is_restarted && successor.as_ref() != Some(other)
+    });
+
+    // A restart keeps all volumes of the cluster, and a recovery only the survivor's.
+    let is_own =
+        |slot: u32| volumes.iter().any(|volume| volume.slot == slot && volume.found.cluster == *cluster);
+    let stays = |slot: u32| if is_quorum { is_own(slot) } else { slot == survivor.slot };
+    let aside = inspections.iter().map(|(slot, _)| *slot).filter(|slot| !stays(*slot)).collect();
+
+    let size_min = if is_quorum { replicas_for_voters(&volumes, survivor.found) } else { survivor.slot + 1 };
+    Ok(Choice {
+        survivor: survivor.slot,
+        cluster: cluster.clone(),
+        needs_recovery: !is_quorum,
+        successor,
+        abandoned,
+        aside,
+        size: former_size(&volumes, inspections),
+        size_min,
+    })
+}
+
+/// Returns the volumes that hold a member's data. Fails if any volume could not be inspected.
+fn member_volumes(inspections: &[(u32, Outcome<RecoveryLook>)]) -> Outcome<Vec<Volume<'_>>> {
     let mut volumes = Vec::new();
     let mut uninspected = Vec::new();
     for (slot, inspection) in inspections {
@@ -71,25 +144,17 @@ pub(super) fn choose(
             Err(Failure(why)) => uninspected.push((*slot, why)),
         }
     }
+
     if !uninspected.is_empty() {
         return Err(uninspected_error(&uninspected));
     }
-    let is_active = |volume: &&Volume<'_>| !mark.gave_up(&volume.found.cluster);
-    let is_marked = |volume: &&Volume<'_>| mark.cluster.as_ref() == Some(&volume.found.cluster);
-    // Use the highest generation (recovery counter) on any volume of a cluster, because some members may not
-    // have reached that generation yet.
-    let generation = |cluster: &String| {
-        let of_it = volumes.iter().filter(|volume| volume.found.cluster == *cluster);
-        of_it.map(|volume| volume.found.generation).max()
-    };
-    // Among abandoned clusters, the cluster named in the bootstrap ConfigMap was active last. Among clusters
-    // that were not abandoned, the one with the higher generation (recovery counter) has all the data,
-    // regardless of Raft terms.
-    let rank = |volume: &&Volume<'_>| {
-        let RecoveryAnswer { cluster, last_term, last_index, .. } = volume.found;
-        let (is_active, is_marked) = (is_active(volume), is_marked(volume));
-        (is_active, !is_active && is_marked, generation(cluster), is_marked, *last_term, *last_index)
-    };
+    Ok(volumes)
+}
+
+/// Returns the volume that an interrupted recovery chose, or else the one with the highest rank and the
+/// lowest slot.
+fn select_survivor<'a>(volumes: &[Volume<'a>], mark: &BootstrapMark) -> Outcome<Volume<'a>> {
+    let rank = |volume: &Volume<'_>| Rank::of(volume, volumes, mark);
     let sort_key = |volume: &&Volume<'_>| (rank(volume), Reverse(volume.slot));
     let Some(best) = volumes.iter().max_by_key(sort_key) else {
         return Err(aborted(
@@ -97,33 +162,29 @@ pub(super) fn choose(
             "start the Pods with `scale`, or restore a backup",
         ));
     };
-    let chosen = volumes.iter().filter(|volume| volume.begun).max_by_key(sort_key);
-    if let Some(begun) = chosen {
-        let conflicts =
-            |other: &&Volume<'_>| other.slot != begun.slot && (other.begun || rank(other) > rank(&begun));
-        if let Some(other) = volumes.iter().find(conflicts) {
-            let (begun, other, cluster) = (begun.slot, other.slot, &other.found.cluster);
-            return Err(aborted(
-                &format!(
-                    "slot {begun} holds an unfinished recovery, but slot {other}, of cluster {cluster}, has more recent data or \
-                     was in use later"
-                ),
-                &format!(
-                    "pass --give-up {begun} to exclude the first volume, or --give-up {other} to exclude the second"
-                ),
-            ));
-        }
+    let Some(begun) = volumes.iter().filter(|volume| volume.begun).max_by_key(sort_key) else {
+        return Ok(*best);
+    };
+
+    // Finishing the interrupted recovery must discard neither more recent data nor a second such recovery.
+    let conflicts =
+        |other: &&Volume<'_>| other.slot != begun.slot && (other.begun || rank(other) > rank(begun));
+    match volumes.iter().find(conflicts) {
+        Some(other) => Err(conflict_error(begun.slot, other.slot, &other.found.cluster)),
+        None => Ok(*begun),
     }
-    let survivor = chosen.unwrap_or(best);
-    let cluster = &survivor.found.cluster;
-    // The list of abandoned clusters, `given_up`, is in chronological order, so a later position means that
-    // the cluster was active more recently.
-    let gave_up_at = |wanted: &String| mark.given_up.iter().position(|given_up| given_up == wanted);
-    if let (Some(active), Some(at)) =
-        (mark.cluster.as_ref().filter(|active| *active != cluster), gave_up_at(cluster))
-        && gave_up_at(active).is_none_or(|living_at| living_at > at)
-        && cause == Cause::QuorumLoss
-    {
+}
+
+/// Fails if `cluster` was abandoned and the marked cluster was in use after it. Returning to `cluster` would
+/// silently discard the writes of the marked one.
+fn reject_superseded(cluster: &str, mark: &BootstrapMark) -> Outcome<()> {
+    // The list of abandoned clusters is in chronological order, so a later position means that the cluster
+    // was active more recently.
+    let position = |wanted: &str| mark.given_up.iter().position(|given_up| given_up == wanted);
+    let Some(abandoned_at) = position(cluster) else { return Ok(()) };
+    let Some(active) = mark.cluster.as_deref().filter(|active| *active != cluster) else { return Ok(()) };
+
+    if position(active).is_none_or(|active_at| active_at > abandoned_at) {
         return Err(aborted(
             &format!(
                 "cluster {active} was in use after cluster {cluster} was abandoned, and none of its volumes is left: \
@@ -135,57 +196,59 @@ pub(super) fn choose(
             ),
         ));
     }
+    Ok(())
+}
+
+/// Returns whether the volumes form a quorum of the survivor's configuration. During joint consensus, that
+/// takes a majority of both the incoming and the outgoing voters (Raft thesis 4.3).
+fn has_quorum(volumes: &[Volume<'_>], survivor: &RecoveryAnswer) -> bool {
     let is_majority = |voters: &[String]| {
-        let there = |voter: &&String| volumes.iter().any(|volume| volume.holds(voter));
-        voters.iter().filter(there).count() > voters.len() / 2
+        let has_volume = |voter: &&String| volumes.iter().any(|volume| volume.holds(voter));
+        voters.iter().filter(has_volume).count() >= quorum_size(voters.len())
     };
-    let RecoveryAnswer { voters, outgoing, .. } = survivor.found;
-    // Always finish an interrupted recovery, even if the surviving volumes form a quorum. The earlier checks
-    // ensure that no volume has more recent data than the one that the recovery chose.
-    let is_quorum = cause == Cause::QuorumLoss
-        && !survivor.begun
-        && is_majority(voters)
-        && (outgoing.is_empty() || is_majority(outgoing));
-    let votes = |volume: &&Volume<'_>| {
-        if is_quorum {
-            voters.iter().chain(outgoing).any(|voter| volume.holds(voter))
-        } else {
-            volume.slot == survivor.slot
-        }
-    };
-    let is_own =
-        |slot: u32| volumes.iter().any(|volume| volume.slot == slot && volume.found.cluster == *cluster);
-    let stays = |slot: u32| if is_quorum { is_own(slot) } else { slot == survivor.slot };
-    let slots = || inspections.iter().map(|(slot, _)| *slot);
-    let mut abandoned: Vec<String> = volumes.iter().map(|volume| volume.found.cluster.clone()).collect();
-    abandoned.extend(mark.cluster.iter().chain(&mark.successor).cloned());
-    let successor = survivor.found.new_cluster.clone().filter(|_| survivor.begun);
-    abandoned.retain(|other| (!is_quorum || other != cluster) && successor.as_ref() != Some(other));
-    // Sort the most recently active clusters last, to keep the bootstrap ConfigMap's list of abandoned
-    // clusters in chronological order.
-    let is = |wanted: &Option<String>, id: &String| wanted.as_ref() == Some(id);
-    abandoned.sort_by_key(|id| (is(&mark.successor, id), is(&mark.cluster, id), id.clone()));
-    abandoned.dedup();
-    Ok(Choice {
-        survivor: survivor.slot,
-        cluster: cluster.clone(),
-        needs_recovery: !is_quorum,
-        successor,
-        abandoned,
-        aside: slots().filter(|slot| !stays(*slot)).collect(),
-        // Infer the old cluster's size from its voters. A single voter may be the result of an interrupted
-        // recovery, so infer the size from the highest member slot in that case.
-        size: match volumes.iter().map(|volume| volume.found.voters.len()).max().map(u32::try_from) {
-            Some(Ok(size @ 2..)) => size,
-            _ => slots().max().map_or(1, |slot| slot + 1),
-        },
-        size_min: volumes
-            .iter()
-            .filter(|volume| votes(volume))
-            .map(|volume| volume.slot + 1)
-            .max()
-            .unwrap_or(1),
-    })
+    is_majority(&survivor.voters) && (survivor.outgoing.is_empty() || is_majority(&survivor.outgoing))
+}
+
+/// Returns the clusters that a volume or the mark names. The most recently active ones come last, to keep the
+/// mark's list of abandoned clusters in chronological order.
+fn known_clusters(volumes: &[Volume<'_>], mark: &BootstrapMark) -> Vec<String> {
+    let mut clusters: Vec<String> = volumes.iter().map(|volume| volume.found.cluster.clone()).collect();
+    clusters.extend(mark.cluster.iter().chain(&mark.successor).cloned());
+    clusters.sort_by_key(|id| {
+        (mark.successor.as_ref() == Some(id), mark.cluster.as_ref() == Some(id), id.clone())
+    });
+    clusters.dedup();
+    clusters
+}
+
+/// Returns the lowest replica count that gives a Pod to each of the survivor's voters that still has a
+/// volume.
+fn replicas_for_voters(volumes: &[Volume<'_>], survivor: &RecoveryAnswer) -> u32 {
+    let RecoveryAnswer { voters, outgoing, .. } = survivor;
+    let voting =
+        volumes.iter().filter(|volume| voters.iter().chain(outgoing).any(|voter| volume.holds(voter)));
+    voting.map(|volume| volume.slot + 1).max().unwrap_or(1)
+}
+
+/// Infers the old cluster's size from its voters. A single voter may be the result of an interrupted
+/// recovery, so the highest slot decides in that case.
+fn former_size(volumes: &[Volume<'_>], inspections: &[(u32, Outcome<RecoveryLook>)]) -> u32 {
+    let voters = volumes.iter().map(|volume| volume.found.voters.len()).max();
+    match voters.map(u32::try_from) {
+        Some(Ok(size @ 2..)) => size,
+        _ => inspections.iter().map(|(slot, _)| slot + 1).max().unwrap_or(1),
+    }
+}
+
+fn conflict_error(begun: u32, other: u32, cluster: &str) -> Failure {
+    let what = format!(
+        "slot {begun} holds an unfinished recovery, but slot {other}, of cluster {cluster}, has more recent data or \
+         was in use later"
+    );
+    let next = format!(
+        "pass --give-up {begun} to exclude the first volume, or --give-up {other} to exclude the second"
+    );
+    aborted(&what, &next)
 }
 
 fn uninspected_error(uninspected: &[(u32, &String)]) -> Failure {

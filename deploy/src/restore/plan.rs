@@ -29,7 +29,7 @@ pub struct Options {
 
 /// A validated restore plan. Its `Display` output is the dry run that the user sees.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Plan {
+pub struct RestorePlan {
     /// The ordinal and claim name of each existing volume.
     pub claims: Vec<(u32, String)>,
     /// The number of replicas to start after the restore.
@@ -46,13 +46,13 @@ pub struct Plan {
     pub declares_anonymous: bool,
 }
 
-impl Plan {
+impl RestorePlan {
     /// Returns the plan for an image that predates `--auth`. That is possible only for a backup that may have
     /// its own roles, in an installation that sets the role of anonymous clients. Any other source is known
     /// to be open to them.
-    pub(super) fn for_older_image(&self) -> Outcome<Plan> {
+    pub(super) fn for_older_image(&self) -> Outcome<RestorePlan> {
         if self.may_have_tokens && self.declares_anonymous {
-            return Ok(Plan { authentication: None, ..self.clone() });
+            return Ok(RestorePlan { authentication: None, ..self.clone() });
         }
         Err(Failure(
             "the installation's image is too old to require authentication from the first moment of a restore: install the \
@@ -63,20 +63,25 @@ impl Plan {
 
     /// Returns the `balsa-node` arguments that restore from `source`.
     pub(super) fn command<'a>(&self, source: &[&'a str]) -> Vec<&'a str> {
-        let more = self.without_tokens.then_some("--without-tokens");
-        let auth = self.authentication.map(|choice| match choice {
-            Authentication::Required => "--auth=required",
-            Authentication::Disabled => "--auth=disabled",
-        });
-        [&["restore"], source, &["--json", "--yes"]].concat().into_iter().chain(more).chain(auth).collect()
+        let mut arguments = [&["restore"], source, &["--json", "--yes"]].concat();
+        if self.without_tokens {
+            arguments.push("--without-tokens");
+        }
+        match self.authentication {
+            Some(Authentication::Required) => arguments.push("--auth=required"),
+            Some(Authentication::Disabled) => arguments.push("--auth=disabled"),
+            None => {}
+        }
+        arguments
     }
 }
 
-impl fmt::Display for Plan {
+impl fmt::Display for RestorePlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let claims: Vec<&str> = self.claims.iter().map(|(_, claim)| claim.as_str()).collect();
         let claims = if claims.is_empty() { "there are none".to_owned() } else { claims.join(", ") };
         writeln!(f, "1. check that all volumes are empty: {claims};")?;
+
         let tokens = match (self.may_have_tokens, self.without_tokens) {
             (false, _) => "",
             (true, true) => ", without its tokens",
@@ -94,6 +99,7 @@ impl fmt::Display for Plan {
             f,
             "   (the new cluster starts without history, so any kept history of a prefix is discarded)"
         )?;
+
         write!(
             f,
             "3. start {} Pods, which join it. To proceed, run this command again with --yes.",
@@ -104,7 +110,7 @@ impl fmt::Display for Plan {
 
 /// Plans the restore of a verified source. Fails unless the installation is scaled to zero and all
 /// its Pods have stopped.
-pub fn plan(observed: &Observed, contents: &Contents, options: Options) -> Outcome<Plan> {
+pub fn plan(observed: &Observed, contents: &Contents, options: Options) -> Outcome<RestorePlan> {
     let Options { replicas, without_tokens, auth } = options;
     let Some(set) = &observed.set else {
         return Err(Failure(
@@ -127,18 +133,21 @@ pub fn plan(observed: &Observed, contents: &Contents, options: Options) -> Outco
             stuck_pod_advice("NAME")
         )));
     }
+
     if replicas == Some(0) {
         return Err(Failure("--replicas 0: must be at least 1".into()));
     }
     let replicas = replicas.or(set.initial_size).unwrap_or(1).max(1);
+
     // The nodes apply the chart's roles only once they are running, and the keys must not be exposed until
     // then.
     let declares_anonymous = set.declared_roles.contains("anonymous");
     let required = declares_anonymous.then_some(Authentication::Required);
     let authentication = contents.authentication(required.or(auth))?;
+
     let may_have_tokens =
         matches!(contents, Contents::Backup(found) if found.backup.feature_level >= ACCESS_LEVEL);
-    Ok(Plan {
+    Ok(RestorePlan {
         claims: observed.volumes(),
         replicas,
         may_have_roles: may_have_tokens || authentication.is_some(),

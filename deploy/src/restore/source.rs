@@ -19,7 +19,6 @@ use balsa_wire::time::{Moment, format_exactly};
 use std::fmt;
 use std::fs::File;
 use std::io::Seek;
-
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -100,9 +99,13 @@ impl Source {
             progress.say(&format!("reading {location} in a Pod, with the installation's settings"));
             return verify_in_pod(context, &location, args, timeout).await;
         }
-        let (rewind, args) = (args.rewind_argument(), args.clone());
+
+        let rewind = args.rewind_argument();
+        let args = args.clone();
         let verified = tokio::task::spawn_blocking(move || verify_here(&location, &args)).await;
-        let source = Source { rewind, ..verified.map_err(|error| Failure(error.to_string()))?? };
+        let verified = verified.map_err(|error| Failure(error.to_string()))??;
+        let source = Source { rewind, ..verified };
+
         if source.rewind.is_some() {
             // Only a node can tell whether the backup's history covers the moment.
             let (selection, input) = source.for_pod();
@@ -160,6 +163,7 @@ impl fmt::Display for Source {
                 snapshot.not_imported()
             )?,
         }
+
         if let Contents::Etcd(Summary { users: users @ 1.., roles, .. }) = &self.contents {
             write!(
                 f,
@@ -167,6 +171,7 @@ impl fmt::Display for Source {
                  without --yes lists the exceptions"
             )?;
         }
+
         match self.skipped {
             0 => Ok(()),
             skipped => write!(f, "\nwarning: skipped newer backups that are damaged: {skipped}"),
@@ -199,6 +204,7 @@ async fn verify_in_pod(
     let at = args.at_ms.map(|ms| format!("--at={}", format_exactly(ms)));
     let selection: Vec<String> =
         [name.clone()].into_iter().chain(at).chain(cluster).chain(args.rewind_argument()).collect();
+
     let arguments: Vec<&str> =
         ["restore", "--json"].into_iter().chain(selection.iter().map(String::as_str)).collect();
     let pod = MaintenancePod::without_volume(context);
@@ -208,10 +214,12 @@ async fn verify_in_pod(
             "{why}\nA Pod tried to read the backup. To read it on this machine instead, add --local"
         ))
     })?;
+
     let RestoreReport { answer: response, source, .. } = parse_report(&output)?;
     if let Some(line) = describe_rewind(&output) {
         println!("{line}");
     }
+
     let RestoreSource { url, skipped } = source.unwrap_or(RestoreSource { url: name, skipped: 0 });
     if response.backup.cluster == "etcd" {
         return Err(Failure(format!(
@@ -240,17 +248,18 @@ fn verify_here(location: &Location, args: &SourceArgs) -> Outcome<Source> {
     if path.is_dir() {
         return download(location, args);
     }
+
     let failure = |error: &dyn fmt::Display| Failure(format!("{}: {error}", path.display()));
     if path.as_os_str() == "-" || path.metadata().is_ok_and(|data| !data.is_file()) {
         let why = "the backup must be a file, not a pipe, because it is verified first and then read again";
         return Err(failure(&why));
     }
+
+    // Only a plain file that needs no conversion or selection is verified in place, without a copy.
     let start = File::open(path).and_then(read_start).map_err(|error| failure(&error))?;
-    if is_encrypted(&start)
-        || is_packed(&start)
-        || args.skip_hash_check
-        || args.at_ms.or(args.cluster).is_some()
-    {
+    let needs_conversion = is_encrypted(&start) || is_packed(&start) || args.skip_hash_check;
+    let has_selection = args.at_ms.is_some() || args.cluster.is_some();
+    if needs_conversion || has_selection {
         return download(location, args);
     }
     verify_file(path.display().to_string(), File::open(path).map_err(|error| failure(&error))?)
@@ -261,17 +270,16 @@ fn verify_here(location: &Location, args: &SourceArgs) -> Outcome<Source> {
 fn verify_file(name: String, mut file: File) -> Outcome<Source> {
     let failure = |error: &dyn fmt::Display| Failure(format!("{name}: {error}"));
     let mut from_start = || file.rewind().and_then(|()| file.try_clone()).map_err(|error| failure(&error));
-    let contents = if is_snapshot(&read_start(from_start()?).map_err(|error| failure(&error))?) {
-        Contents::Etcd(
-            Snapshot::open(from_start()?)
-                .and_then(|snapshot| snapshot.summary())
-                .map_err(|error| failure(&error))?,
-        )
+
+    let start = read_start(from_start()?).map_err(|error| failure(&error))?;
+    let contents = if is_snapshot(&start) {
+        let summary = Snapshot::open(from_start()?).and_then(|snapshot| snapshot.summary());
+        Contents::Etcd(summary.map_err(|error| failure(&error))?)
     } else {
-        Contents::Backup(
-            Download::new(Location::Local(name.clone().into()), Box::new(from_start()?), None)?.verify()?,
-        )
+        let location = Location::Local(name.clone().into());
+        Contents::Backup(Download::new(location, Box::new(from_start()?), None)?.verify()?)
     };
+
     let file = Some(from_start()?);
     Ok(Source { name, contents, skipped: 0, file, selection: Vec::new(), rewind: None })
 }
@@ -279,21 +287,24 @@ fn verify_file(name: String, mut file: File) -> Outcome<Source> {
 /// Copies the plaintext of the newest undamaged backup at `location` into a temporary file.
 fn download(location: &Location, args: &SourceArgs) -> Outcome<Source> {
     let keys = args.backup_key.as_deref().map(Keys::read).transpose()?;
+    let options = ReadOptions {
+        keys: keys.as_ref(),
+        at_ms: args.at_ms,
+        covering: args.rewind_to,
+        cluster: args.cluster,
+        ..ReadOptions::default()
+    };
+
     let mut skipped = 0;
     let source = balsa_backup::Source::open(location)?.read_newest_good(
-        ReadOptions {
-            keys: keys.as_ref(),
-            at_ms: args.at_ms,
-            covering: args.rewind_to,
-            cluster: args.cluster,
-            ..ReadOptions::default()
-        },
+        options,
         |error| {
             skipped += 1;
             eprintln!("trying an older backup, because {error}");
         },
         |download| save(download, args),
     )?;
+
     if skipped > 0 {
         eprintln!(
             "warning: move the damaged backups out of {location}, or a later restore takes them for a fork"
@@ -312,6 +323,7 @@ fn save(download: &mut Download, args: &SourceArgs) -> Outcome<Source> {
     let file = file.map_err(|error| {
         Failure(format!("cannot unpack {name} into {} (TMPDIR): {error}", directory.display()))
     })?;
+
     if args.skip_hash_check
         && convert_member_file(&file).map_err(|error| Failure(format!("{name}: {error}")))?
     {

@@ -30,21 +30,27 @@ pub fn next_restart<'a>(observed: &'a Observed, set: &Set, chosen: Option<&str>)
     if !set.is_current {
         return Restart::Wait("Kubernetes to notice the change".into());
     }
+
+    // Broken Pods come first, even in an unhealthy cluster, because the new template may be what repairs
+    // them.
     let outdated =
         observed.pods.iter().filter(|pod| pod.ordinal < set.replicas && pod.revision != set.revision);
     if let Some(pod) = outdated.clone().find(|pod| !pod.being_deleted && is_broken(observed, set, pod)) {
         return Restart::Pod(pod);
     }
+
     let leader = observed.leader().map(|view| view.slot);
-    // A member with a full disk may not acknowledge writes, so it cannot stand in for another.
-    let full = observed.members().iter().find(|member| member.disk_low).map(|member| member.slot);
     let priority = |pod: &&Pod| (Some(&*pod.uid) == chosen, Some(pod.ordinal) != leader, pod.ordinal);
-    match (outdated.max_by_key(priority), obstacle(observed, set), full) {
-        (None, ..) => Restart::Done,
-        (_, Some(what), _) => Restart::Wait(what),
-        (_, _, Some(slot)) => Restart::Wait(format!("free space on the volume of {}-{slot}", observed.name)),
-        (Some(pod), None, None) => Restart::Pod(pod),
+    let Some(pod) = outdated.max_by_key(priority) else { return Restart::Done };
+
+    if let Some(what) = obstacle(observed, set) {
+        return Restart::Wait(what);
     }
+    // A member with a full disk may not acknowledge writes, so it cannot stand in for another.
+    if let Some(full) = observed.members().iter().find(|member| member.disk_low) {
+        return Restart::Wait(format!("free space on the volume of {}-{}", observed.name, full.slot));
+    }
+    Restart::Pod(pod)
 }
 
 /// Returns whether a Pod is out of service, and stopping it cannot cost the quorum. Readiness alone does not
@@ -57,9 +63,14 @@ fn is_broken(observed: &Observed, set: &Set, pod: &Pod) -> bool {
     };
     let others_are_up =
         |view: &ClusterAnswer| view.members.iter().all(|it| it.slot == pod.ordinal || is_up(it));
-    let (is_member, is_dispensable) =
-        (runs_member(pod), set.replicas == 1 || observed.leader().is_some_and(others_are_up));
-    !pod.ready && (is_dispensable || is_member == Some(false) || is_member.is_none() && pod.problem.is_some())
+    let is_dispensable = set.replicas == 1 || observed.leader().is_some_and(others_are_up);
+
+    // A node that does not respond may still vote, unless Kubernetes reports that its Pod does not run.
+    let cannot_vote = match runs_member(pod) {
+        Some(is_running) => !is_running,
+        None => pod.problem.is_some(),
+    };
+    !pod.ready && (is_dispensable || cannot_vote)
 }
 
 /// Sets the image in the `BalsaCluster`, and waits until the operator has rolled it out.
@@ -68,11 +79,13 @@ pub(super) async fn execute(context: &Context, set: &Set, image: &str, timeout: 
     if set.is_paused {
         return Err(Failure("a recovery or restore is in progress: finish it first".into()));
     }
+
     let mut progress = Progress::start();
     progress.say(&format!("setting the image of BalsaCluster {} to {image}", context.name));
     let (repository, tag) = split_image(image);
     let tag = tag.get(1..).unwrap_or("latest");
     context.patch_cluster(json!({"image": {"repository": repository, "tag": tag}})).await?;
+
     let until = Instant::now() + timeout * set.replicas.max(1);
     while Instant::now() < until {
         let cluster = context.get::<BalsaCluster>(&context.name).await?;
@@ -83,10 +96,11 @@ pub(super) async fn execute(context: &Context, set: &Set, image: &str, timeout: 
                 "another client changed the BalsaCluster: if it comes from Git, change it there".into(),
             ));
         };
+
+        // A condition of an earlier generation describes the previous image.
+        let generation = cluster.metadata.generation;
         let mut conditions = cluster.status.iter().flat_map(|status| &status.conditions);
-        match conditions
-            .find(|it| it.type_ == "Ready" && it.observed_generation == cluster.metadata.generation)
-        {
+        match conditions.find(|it| it.type_ == "Ready" && it.observed_generation == generation) {
             None => progress.say("waiting for the operator"),
             Some(ready) => match &*ready.reason {
                 "Healthy" | "Stopped" => {
@@ -105,6 +119,7 @@ pub(super) async fn execute(context: &Context, set: &Set, image: &str, timeout: 
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     Err(Failure(
         "timed out. The operator continues the upgrade; to roll back, run this again with the old image"
             .into(),

@@ -16,24 +16,32 @@ pub async fn run(context: &Context, timeout: Duration) -> Outcome<()> {
     let started = Instant::now();
     while started.elapsed() < timeout {
         let set = read_set(&context.set().await?);
-        let mut is_done = set.is_current;
-        for ordinal in (0..set.replicas).filter(|_| set.is_current) {
-            let name = context.pod_name(ordinal);
-            let Some(pod) = context.get(&name).await?.and_then(|pod| context.read_pod(&pod)) else {
-                continue;
-            };
-            if has_failed(&pod, &set) {
-                println!("replacing {name}, which fails with an outdated template");
-                context.delete_exactly::<core::Pod>(&name, &pod.uid, None).await?;
-            }
-            is_done &= pod.ready || pod.revision == set.revision;
-        }
-        if is_done {
+        // The revision in a stale status is that of the previous template.
+        if set.is_current && delete_failed_pods(context, &set).await? {
             return Ok(());
         }
         tokio::time::sleep(4 * POLL_INTERVAL).await;
     }
     Err(Failure("some Pods are still outdated and not ready: run `kubectl balsa status` for details".into()))
+}
+
+/// Deletes the failed Pods that have an outdated template. Returns whether every Pod is either updated or
+/// ready.
+async fn delete_failed_pods(context: &Context, set: &Set) -> Outcome<bool> {
+    let mut is_done = true;
+    for ordinal in 0..set.replicas {
+        let name = context.pod_name(ordinal);
+        let Some(pod) = context.get(&name).await?.and_then(|pod| context.read_pod(&pod)) else {
+            continue;
+        };
+
+        if has_failed(&pod, set) {
+            println!("replacing {name}, which fails with an outdated template");
+            context.delete_exactly::<core::Pod>(&name, &pod.uid, None).await?;
+        }
+        is_done &= pod.ready || pod.revision == set.revision;
+    }
+    Ok(is_done)
 }
 
 /// Returns whether an outdated Pod cannot start. Between two crashes, its container may be running.
