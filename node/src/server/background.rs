@@ -29,20 +29,21 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// to `reports`.
 pub(super) async fn serve_control_requests(
     mut calls: mpsc::Receiver<ControlCall>,
-    folder: DiskDir,
+    dir: DiskDir,
     slot: u32,
     client_address: String,
     handle: Handle,
     inbound: Inbound,
     reports: mpsc::Sender<String>,
 ) {
-    while let Some((question, reply_to)) = calls.recv().await {
-        let Ok(Some(own)) = identity::load(&folder) else {
+    while let Some((request, reply_to)) = calls.recv().await {
+        let Ok(Some(own)) = identity::load(&dir) else {
+            // Without its identity the node cannot respond. The sender fails to parse the empty response.
             let _ = reply_to.send(Bytes::new());
             continue;
         };
-        let action =
-            membership::respond_to_former_member(&folder, &own, &handle.status(), &inbound, &question);
+
+        let action = membership::respond_to_former_member(&dir, &own, &handle.status(), &inbound, &request);
         let response = match action {
             Some(action) => {
                 if let Some(diverged) = action.diverged {
@@ -50,7 +51,7 @@ pub(super) async fn serve_control_requests(
                 }
                 action.response
             }
-            None => membership::respond_as_member(&own, slot, &client_address, &question),
+            None => membership::respond_as_member(&own, slot, &client_address, &request),
         };
         let _ = reply_to.send(response);
     }
@@ -58,13 +59,13 @@ pub(super) async fn serve_control_requests(
 
 /// On the node that proposed the bootstrap, sends `Begin` to the other initial members, and records when all
 /// have started.
-pub(super) async fn finish_bootstrap(folder: DiskDir, member: Member, settings: MembershipSettings) {
+pub(super) async fn finish_bootstrap(dir: DiskDir, member: Member, settings: MembershipSettings) {
     if member.to_begin.is_empty() {
         return;
     }
     membership::tell_to_begin(member.cluster, member.to_begin, member.clients, &settings).await;
-    if let Ok(Some(recorded)) = identity::load(&folder)
-        && let Err(error) = identity::save(&folder, &Identity { bootstrapped: true, ..recorded })
+    if let Ok(Some(recorded)) = identity::load(&dir)
+        && let Err(error) = identity::save(&dir, &Identity { bootstrapped: true, ..recorded })
     {
         tracing::warn!(%error, "cannot record that bootstrap is complete; this node will notify the other initial members again at its next start");
     }
@@ -81,7 +82,7 @@ pub(super) async fn count(hub: Arc<PeerHub>, inbound: Inbound, metrics: Arc<Metr
 /// Periodically measures free disk space and the store's size, and reports them to the engine and the
 /// metrics.
 pub(super) async fn measure_space(
-    folder: DiskDir,
+    dir: DiskDir,
     row_store: Arc<dyn RowStore>,
     inputs: mpsc::Sender<Arrival>,
     metrics: Arc<Metrics>,
@@ -89,14 +90,21 @@ pub(super) async fn measure_space(
     let gauge = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
     loop {
         metrics.store_garbage_bytes.set(gauge(row_store.garbage_bytes()));
-        let (folder, row_store) = (folder.clone(), row_store.clone());
+        let dir = dir.clone();
+        let row_store = row_store.clone();
         let log_bytes = u64::try_from(metrics.log_bytes.get()).unwrap_or_default();
+
         // Measure disk space on a blocking thread, so that a hung disk cannot stall the runtime.
         let measured = tokio::task::spawn_blocking(move || {
-            let free_bytes = folder.disk.free_bytes(&folder.path).ok()?;
-            let (store_bytes, is_store_full) = (row_store.size_bytes(), row_store.is_full());
-            Some(Space { free_bytes, store_bytes, log_bytes, is_store_full })
+            let free_bytes = dir.disk.free_bytes(&dir.path).ok()?;
+            Some(Space {
+                free_bytes,
+                store_bytes: row_store.size_bytes(),
+                log_bytes,
+                is_store_full: row_store.is_full(),
+            })
         });
+
         if let Ok(Some(space)) = measured.await {
             metrics.disk_available_bytes.set(gauge(space.free_bytes));
             metrics.store_bytes.set(gauge(space.store_bytes));
@@ -124,7 +132,7 @@ pub(super) async fn index_keys(reader: balsa_store::Reader) {
 }
 
 /// Updates this node's addresses in the cluster membership if they differ from the configured ones.
-pub(super) async fn announce(handle: Handle, (peer_address, client_address): (String, String)) {
+pub(super) async fn announce(handle: Handle, peer_address: String, client_address: String) {
     loop {
         let status = handle.status();
         // Compare this node's addresses with the membership only once the node has caught up with the leader,
@@ -136,8 +144,14 @@ pub(super) async fn announce(handle: Handle, (peer_address, client_address): (St
             if own.peer_address == peer_address && own.client_address == client_address {
                 return;
             }
-            let (peer_address, client_address) = (peer_address.clone(), client_address.clone());
-            let request = AdminRequest::AddMember { id, slot: Some(own.slot), peer_address, client_address };
+
+            // Adding an existing member again updates its addresses.
+            let request = AdminRequest::AddMember {
+                id,
+                slot: Some(own.slot),
+                peer_address: peer_address.clone(),
+                client_address: client_address.clone(),
+            };
             if let Err(error) = handle.admin(request, Instant::now() + ANNOUNCE_TIMEOUT).await {
                 tracing::debug!(%error, "the cluster has not recorded this node's addresses yet");
                 tokio::time::sleep(ANNOUNCE_TIMEOUT).await;
@@ -148,7 +162,7 @@ pub(super) async fn announce(handle: Handle, (peer_address, client_address): (St
 }
 
 /// Keeps the file of a relocated node equal to the addresses that its engine does not dial.
-pub(super) async fn record_blocked(folder: DiskDir, handle: Handle, mut recorded: BTreeSet<String>) {
+pub(super) async fn record_blocked(dir: DiskDir, handle: Handle, mut recorded: BTreeSet<String>) {
     let mut interval = ANNOUNCE_CHECK_INTERVAL;
     loop {
         tokio::time::sleep(interval).await;
@@ -159,7 +173,7 @@ pub(super) async fn record_blocked(folder: DiskDir, handle: Handle, mut recorded
         }
 
         if status.former_addresses != recorded {
-            if let Err(error) = Addresses::record_blocked(&folder, status.former_addresses.clone()) {
+            if let Err(error) = Addresses::record_blocked(&dir, status.former_addresses.clone()) {
                 tracing::debug!(%error, "cannot record the addresses that this node does not dial");
                 interval = ANNOUNCE_TIMEOUT;
                 continue;

@@ -5,7 +5,7 @@ use super::ServeError;
 use crate::config::Config;
 use crate::metrics::Metrics;
 use balsa_tls::{ClientCas, ClientTls, OperatorCertificates, ServerCertificate};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
@@ -19,33 +19,34 @@ pub(super) fn provide(
     tls: ClientTls,
     metrics: Arc<Metrics>,
 ) -> Result<impl Future<Output = ()> + use<>, ServeError> {
-    let own = config.tls.iter().flat_map(|folder| {
-        let is_certbot = !folder.join("tls.crt").exists() && folder.join("fullchain.pem").exists();
-        let names = if is_certbot { ["fullchain.pem", "privkey.pem"] } else { ["tls.crt", "tls.key"] };
-        names.map(|name| folder.join(name))
-    });
-    let mut own = Files::new("tls", own, |files| ServerCertificate::parse(&files[0], &files[1]));
+    let own_paths = config.tls.iter().flat_map(|directory| certificate_and_key_in(directory));
+    let mut own = Files::new("tls", own_paths, |files| ServerCertificate::parse(&files[0], &files[1]));
     let mut authorities =
         Files::new("etcd_client_ca", config.etcd_client_ca.clone(), |files| ClientCas::parse(&files[0]));
     let has_files = !own.paths.is_empty() || !authorities.paths.is_empty();
+
+    // Loads the files that have changed, and returns the error of one that is invalid.
     let mut logged_defect = None;
     let is_default = config.tls_default;
-    let mut read = move || {
-        let (of_own, of_authorities) = (own.read(), authorities.read());
-        if of_own == Ok(true) || of_authorities == Ok(true) {
+    let mut reload = move || {
+        let own_changed = own.read();
+        let authorities_changed = authorities.read();
+        if own_changed == Ok(true) || authorities_changed == Ok(true) {
             tls.provide(OperatorCertificates {
-                certificate: own.good.clone().map(|mut certificate| {
+                certificate: own.valid.clone().map(|mut certificate| {
                     certificate.is_default = is_default;
                     certificate
                 }),
-                authorities: authorities.good.clone(),
+                authorities: authorities.valid.clone(),
             });
         }
-        let ends = own.good.as_ref().and_then(|own| own.ends.duration_since(SystemTime::UNIX_EPOCH).ok());
+
+        // A certificate can expire while its file stays the same, so it is checked at every reload.
+        let ends = own.valid.as_ref().and_then(|own| own.ends.duration_since(SystemTime::UNIX_EPOCH).ok());
         metrics.certificate_end.set(ends.map_or(0, |ends| ends.as_secs().cast_signed()));
-        let trouble = of_own.and(of_authorities).err();
-        let defect = own.good.as_ref().and_then(|own| own.defect(SystemTime::now()));
-        metrics.certificates_unusable.set(i64::from(trouble.is_some() || defect.is_some()));
+        let failure = own_changed.and(authorities_changed).err();
+        let defect = own.valid.as_ref().and_then(|own| own.defect(SystemTime::now()));
+        metrics.certificates_unusable.set(i64::from(failure.is_some() || defect.is_some()));
         if defect.is_some() && defect != logged_defect {
             tracing::warn!(
                 why = defect,
@@ -53,25 +54,34 @@ pub(super) fn provide(
             );
         }
         logged_defect = defect;
-        trouble
+        failure
     };
-    if let Some(why) = read() {
+
+    if let Some(why) = reload() {
         return Err(ServeError::Key(why));
     }
     Ok(async move {
         if !has_files {
             return;
         }
-        let mut told = None;
+        let mut logged_failure = None;
         loop {
             tokio::time::sleep(READ_INTERVAL).await;
-            let trouble = read();
-            if trouble.is_some() && trouble != told {
-                tracing::warn!(why = trouble, "cannot reload the certificates; keeping the previous ones");
+            let failure = reload();
+            if failure.is_some() && failure != logged_failure {
+                tracing::warn!(why = failure, "cannot reload the certificates; keeping the previous ones");
             }
-            told = trouble;
+            logged_failure = failure;
         }
     })
+}
+
+/// Returns the paths of the certificate and its private key, under the names of a Kubernetes Secret or of
+/// Certbot.
+fn certificate_and_key_in(directory: &Path) -> [PathBuf; 2] {
+    let is_certbot = !directory.join("tls.crt").exists() && directory.join("fullchain.pem").exists();
+    let names = if is_certbot { ["fullchain.pem", "privkey.pem"] } else { ["tls.crt", "tls.key"] };
+    names.map(|name| directory.join(name))
 }
 
 /// The files of one setting, such as a certificate and its private key, which are always reloaded together.
@@ -80,9 +90,9 @@ struct Files<T> {
     setting: &'static str,
     paths: Vec<PathBuf>,
     parse: fn(&[Vec<u8>]) -> io::Result<T>,
-    /// The last valid contents of the certificate files. `good` is their parsed form.
+    /// The last valid contents of the certificate files. `valid` is their parsed form.
     contents: Vec<Vec<u8>>,
-    good: Option<T>,
+    valid: Option<T>,
 }
 
 impl<T> Files<T> {
@@ -91,7 +101,7 @@ impl<T> Files<T> {
         paths: impl IntoIterator<Item = PathBuf>,
         parse: fn(&[Vec<u8>]) -> io::Result<T>,
     ) -> Files<T> {
-        Files { setting, paths: paths.into_iter().collect(), parse, contents: Vec::new(), good: None }
+        Files { setting, paths: paths.into_iter().collect(), parse, contents: Vec::new(), valid: None }
     }
 
     /// Rereads the certificate files, and returns whether their contents have changed.
@@ -108,7 +118,8 @@ impl<T> Files<T> {
         if contents == self.contents {
             return Ok(false);
         }
-        self.good = Some((self.parse)(&contents).map_err(|error| unusable(&self.paths, error))?);
+
+        self.valid = Some((self.parse)(&contents).map_err(|error| unusable(&self.paths, error))?);
         self.contents = contents;
         tracing::info!(setting = self.setting, "loaded certificates");
         Ok(true)

@@ -17,7 +17,7 @@ use std::error::Error;
 use std::fmt::Display;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -56,36 +56,33 @@ impl ClusterKey {
     /// has no key.
     pub(super) async fn read(config: &Config) -> Result<Option<ClusterKey>, ServeError> {
         let copy = copy_in(&config.data);
+        let read_file = |path: &Path| {
+            read(path).map(|(file, _)| file).map_err(|error| ServeError::Key(error.to_string()))
+        };
+
         let (source, file) = match (&config.cluster_key, config.kubernetes_key.clone(), config.kubernetes()) {
             (Some(path), ..) => {
-                let missing = copy.as_ref().filter(|_| !path.exists());
-                if let Some(copy) = missing {
+                let fallback = copy.as_ref().filter(|_| !path.exists());
+                if let Some(copy) = fallback {
                     let path = masked(&path.to_string_lossy());
                     tracing::warn!(%path, copy = %copy.display(), "the file with the cluster key is missing: using the copy");
                 }
-                (
-                    Source::File(path.clone()),
-                    Some(
-                        read(missing.unwrap_or(path)).map_err(|error| ServeError::Key(error.to_string()))?.0,
-                    ),
-                )
+                (Source::File(path.clone()), read_file(fallback.unwrap_or(path))?)
             }
             (None, Some(secret), Some(api)) => {
                 let copy = copy.and_then(|copy| fs::read(copy).ok());
-                let file = from_secret(config, &api, &secret, copy).await;
+                let Some(file) = from_secret(config, &api, &secret, copy).await else { return Ok(None) };
                 (Source::Secret(api, secret), file)
             }
-            _ => match copy {
-                Some(copy) => {
-                    tracing::warn!(
-                        "cluster_key is not set: using the copy in the data directory, as the other members expect"
-                    );
-                    (Source::Copy, Some(read(&copy).map_err(|error| ServeError::Key(error.to_string()))?.0))
-                }
-                None => return Ok(None),
-            },
+            _ => {
+                let Some(copy) = copy else { return Ok(None) };
+                tracing::warn!(
+                    "cluster_key is not set: using the copy in the data directory, as the other members expect"
+                );
+                (Source::Copy, read_file(&copy)?)
+            }
         };
-        let Some(file) = file else { return Ok(None) };
+
         let rejected = |why: &dyn Display| ServeError::Key(format!("the cluster key cannot be used: {why}"));
         let keys = ClusterKeys::parse(&file).map_err(|error| rejected(&error))?;
         let tls = PeerTls::new(&keys, is_closed(&config.data)).map_err(|error| rejected(&error))?;
@@ -95,30 +92,31 @@ impl ClusterKey {
     }
 
     /// Saves a copy of the cluster key in the data directory. The caller must hold the directory's lock.
-    pub(super) fn keep(&self, folder: &DiskDir) -> Result<(), ServeError> {
+    pub(super) fn keep(&self, dir: &DiskDir) -> Result<(), ServeError> {
         let kept =
-            save(folder, &self.file).and_then(|()| if self.tls.is_closed() { close(folder) } else { Ok(()) });
+            save(dir, &self.file).and_then(|()| if self.tls.is_closed() { close(dir) } else { Ok(()) });
         kept.map_err(|error| {
             ServeError::Key(format!("cannot save the cluster key in the data directory: {error}"))
         })
     }
 
     /// Switches to the cluster keys in `file`, and updates their copy in the data directory.
-    fn take(&self, folder: &DiskDir, file: &[u8]) -> Result<(), Box<dyn Error>> {
+    fn switch_to(&self, dir: &DiskDir, file: &[u8]) -> Result<(), Box<dyn Error>> {
         let keys = ClusterKeys::parse(file)?;
         self.tls.replace(&keys)?;
         self.clients.replace(&keys)?;
-        Ok(save(folder, file)?)
+        Ok(save(dir, file)?)
     }
 
     /// Reloads the cluster key periodically, and applies each valid change (key rotation). An invalid key is
     /// logged and ignored.
-    pub(super) async fn follow(mut self, folder: DiskDir, metrics: Arc<Metrics>) {
+    pub(super) async fn follow(mut self, dir: DiskDir, metrics: Arc<Metrics>) {
         let mut rejected = Vec::new(); // the last invalid key file, so that it is reported only once
         let mut was_unreadable = false;
         loop {
             self.publish_ca().await;
             tokio::time::sleep(READ_INTERVAL).await;
+
             let read = match &self.source {
                 // If the key file is unreadable, for example while it is being replaced, the current cluster
                 // key stays in use.
@@ -137,17 +135,19 @@ impl ClusterKey {
                 }
                 Source::Copy => return,
             };
+
             if let Err(why) = &read
                 && !was_unreadable
             {
                 tracing::warn!(why, "the cluster key cannot be read; keeping the current one");
             }
             was_unreadable = read.is_err();
+
             let is_usable = match read.ok() {
                 None => false,
                 Some(file) if file == self.file => true,
                 Some(file) if file == rejected => false,
-                Some(file) => match self.take(&folder, &file) {
+                Some(file) => match self.switch_to(&dir, &file) {
                     Ok(()) => {
                         self.file = file;
                         tracing::info!(keys = ?self.tls.names(), "the cluster key has changed");
@@ -185,6 +185,7 @@ fn hosts_without_sni(config: &Config) -> Vec<String> {
     if let EtcdAddress::At(address) = config.etcd_address() {
         advertised.push(address);
     }
+
     let ips =
         advertised.iter().filter_map(|address| address.parse().ok()).map(|address: SocketAddr| address.ip());
     let ips = ips.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
@@ -192,6 +193,7 @@ fn hosts_without_sni(config: &Config) -> Vec<String> {
         advertised.iter().filter_map(|address| address.rsplit_once(':')).map(|(host, _)| host.to_owned());
     let services =
         config.kubernetes_stateful_set.iter().flat_map(|set| [set.clone(), format!("{set}-headless")]);
+
     let is_dotless = |name: &String| name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
     let mut hosts: Vec<String> = names.chain(services).filter(is_dotless).chain(ips).collect();
     hosts.dedup();
@@ -211,20 +213,24 @@ async fn from_secret(config: &Config, api: &Api, secret: &str, copy: Option<Vec<
         is_first: config.membership().initial_peers.keys().next() == config.slot.as_ref(),
         needs_key: config.roles.is_some(),
     };
-    let (mut told, since) = (String::new(), Instant::now());
+
+    let mut last_error = String::new();
+    let started = Instant::now();
     loop {
         let why = match api.cluster_key(secret, claim).await {
             Ok(key) => return key,
             Err(error) => error.to_string(),
         };
-        if why != told {
+        if why != last_error {
             tracing::warn!(why, "cannot read the cluster key from its Secret");
-            told = why;
+            last_error = why;
         }
-        if copy.is_some() || is_member && !claim.needs_key {
+
+        let can_start = copy.is_some() || (is_member && !claim.needs_key);
+        if can_start {
             return copy;
         }
-        if !is_member && claim.needs_key && since.elapsed() > EMPTY_SECRET_TIMEOUT && api.has_mark().await {
+        if !is_member && claim.needs_key && started.elapsed() > EMPTY_SECRET_TIMEOUT && api.has_mark().await {
             // The existing cluster has no cluster key yet. Join the cluster without a key, and load the key
             // at a later restart.
             return None;
@@ -235,22 +241,20 @@ async fn from_secret(config: &Config, api: &Api, secret: &str, copy: Option<Vec<
 
 /// Permanently disables unencrypted peer connections once every other member is connected over TLS, which
 /// proves that it has the cluster key.
-pub(super) async fn close_when_all_have_it(
-    tls: PeerTls,
-    folder: DiskDir,
-    handle: Handle,
-    peers: Arc<PeerHub>,
-) {
+pub(super) async fn close_when_all_have_it(tls: PeerTls, dir: DiskDir, handle: Handle, peers: Arc<PeerHub>) {
     while !tls.is_closed() {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let (status, stats) = (handle.status(), peers.stats());
+        let status = handle.status();
+        let stats = peers.stats();
         let has_key =
             |id| stats.iter().any(|peer| peer.node == id && peer.message.connected && peer.message.encrypted);
         let mut others = status.members.iter().filter(|member| Some(member.id) != status.node);
         if status.leader.is_none() || !others.all(|member| has_key(member.id)) {
             continue;
         }
-        match close(&folder) {
+
+        // The marker is stored first, so that a restart cannot accept unencrypted connections again.
+        match close(&dir) {
             Ok(()) => {
                 tls.close();
                 tracing::info!("all members have the cluster key: nodes without it are refused from now on");

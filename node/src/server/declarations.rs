@@ -43,8 +43,10 @@ enum SyncError {
 /// Runs forever. Writes only while this node is the leader, and roles only if all members have the cluster
 /// key.
 pub(super) async fn keep(setting: Roles, api: Option<Api>, service: Arc<Service>) {
-    let (mut last_error, mut follower_due) = (None, Instant::now());
+    let mut last_error = None;
+    let mut follower_due = Instant::now();
     let mut keeper = Keeper { setting, api, service, recorded: None, pending_rules: Vec::new() };
+
     loop {
         tokio::time::sleep(INTERVAL).await;
         let status = keeper.service.handle.status();
@@ -53,7 +55,8 @@ pub(super) async fn keep(setting: Roles, api: Option<Api>, service: Arc<Service>
             continue;
         }
         follower_due = Instant::now() + FOLLOWER_INTERVAL;
-        let error = keeper.sync(leads).await.err().map(|it| it.to_string());
+
+        let error = keeper.sync(leads).await.err().map(|error| error.to_string());
         if let Some(error) = error.as_ref().filter(|_| error != last_error) {
             tracing::warn!(
                 error,
@@ -64,6 +67,7 @@ pub(super) async fn keep(setting: Roles, api: Option<Api>, service: Arc<Service>
     }
 }
 
+/// The state that the reconciliation keeps between its rounds.
 struct Keeper {
     setting: Roles,
     api: Option<Api>,
@@ -84,12 +88,15 @@ impl Keeper {
             Some(api) => api.declarations().await?,
             None => Default::default(),
         };
-        let roles = self
-            .sync_roles(&view, declarations.roles, recorded, leads && self.service.has_cluster_key())
-            .await;
-        roles.and(self.sync_prefixes(&view, declarations.prefixes.as_deref(), leads).await)
+
+        // A failure with the roles does not hold up the prefix rules.
+        let may_write_roles = leads && self.service.has_cluster_key();
+        let roles = self.sync_roles(&view, declarations.roles, recorded, may_write_roles).await;
+        let prefixes = self.sync_prefixes(&view, declarations.prefixes.as_deref(), leads).await;
+        roles.and(prefixes)
     }
 
+    /// Publishes the names of the declared roles and, with `may_write`, makes the stored roles equal to them.
     async fn sync_roles(
         &mut self,
         view: &View,
@@ -105,6 +112,7 @@ impl Keeper {
         if !may_write {
             return Ok(());
         }
+
         let names: BTreeSet<String> = declared.0.keys().filter(|name| *name != ADMIN).cloned().collect();
         // One failure must not delay the revocation in another role.
         let mut result = Ok(());
@@ -114,7 +122,10 @@ impl Keeper {
             }
             self.recorded = result.is_ok().then_some(names);
         }
-        for (name, role) in declared.0.iter().filter(|(name, role)| !is_kept(view.access(), name, role)) {
+
+        for (name, role) in
+            declared.0.iter().filter(|(name, role)| !is_as_declared(view.access(), name, role))
+        {
             result = result.and(self.write(view, name, Some(role)).await);
         }
         result
@@ -142,6 +153,7 @@ impl Keeper {
         self.propose(view, put)
             .await
             .map_err(|error| SyncError::Write(name.to_owned(), error.to_string()))?;
+
         let change = roles::describe_change(name, view.access().roles().get(name), role);
         tracing::info!(role = name, change, "the role is as declared in the settings");
         roles::warn_if_authentication_enabled(view.access(), name, role);
@@ -159,7 +171,7 @@ impl Keeper {
     }
 }
 
-fn is_kept(access: &Access, name: &str, declared: &command::Role) -> bool {
+fn is_as_declared(access: &Access, name: &str, declared: &command::Role) -> bool {
     access.roles().get(name).is_some_and(|role| {
         role.members == declared.members && (name == ADMIN || role.allow == declared.allow)
     })

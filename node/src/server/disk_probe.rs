@@ -24,19 +24,25 @@ pub(super) async fn run(data: PathBuf, inputs: mpsc::Sender<Arrival>, metrics: A
         // Sending to the engine fails only during shutdown.
         let _ = inputs.send(Arrival::Event(Event::DiskProbed { took_ms })).await;
     };
+
     loop {
+        // While the log is syncing, its own writes show the disk's state.
         let syncs = metrics.fsync_seconds.get_sample_count();
         sleep(INTERVAL).await;
         if metrics.fsync_seconds.get_sample_count() != syncs {
             continue;
         }
-        let (path, started) = (data.join(FILE), Instant::now());
+
+        let path = data.join(FILE);
+        let started = Instant::now();
         let (done, mut result) = oneshot::channel();
         // Probe the disk on a detached thread: at shutdown, the runtime would wait for a blocking task that
         // is stuck on a hung disk.
         if std::thread::Builder::new().spawn(move || done.send(write_and_sync(&path))).is_err() {
             continue;
         }
+
+        // A probe that hangs is reported at every interval, with its duration so far.
         let result = loop {
             match timeout(INTERVAL, &mut result).await {
                 Ok(result) => break result,

@@ -87,8 +87,8 @@ impl EngineHealth {
     pub(super) fn alive(&self) -> Probe<bool> {
         let engine_health = self.clone();
         Box::new(move || {
-            !engine_health.is_running.load(Ordering::Relaxed)
-                || engine_health.since(&engine_health.turned_ms) < ALIVE_WITHIN
+            let is_starting = !engine_health.is_running.load(Ordering::Relaxed);
+            is_starting || engine_health.since(&engine_health.turned_ms) < ALIVE_WITHIN
         })
     }
 
@@ -96,7 +96,10 @@ impl EngineHealth {
     /// since `epoch`.
     pub(super) fn fresh(&self) -> Box<dyn Fn(u64) + Send> {
         let engine_health = self.clone();
-        Box::new(move |at_ms| engine_health.freshness.note(at_ms, engine_health.clocks_ms().1))
+        Box::new(move |at_ms| {
+            let (_, slept_ms) = engine_health.clocks_ms();
+            engine_health.freshness.note(at_ms, slept_ms);
+        })
     }
 
     /// Returns a function that gives an upper bound on the local store's staleness.

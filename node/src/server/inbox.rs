@@ -74,11 +74,13 @@ impl Inbox for EngineInbox {
     }
 
     async fn bulk(&self, from: NodeId, frames: Vec<Bytes>) -> Result<(), InvalidFrame> {
+        // A batch that is larger than the buffer takes all of it, and would otherwise wait forever.
         let bytes = frames.iter().map(Bytes::len).sum::<usize>().min(SNAPSHOT_BUFFER_BYTES);
         let wanted = u32::try_from(bytes).unwrap_or(u32::MAX);
         let frames = decode_all(frames, SnapshotFrame::decode)?;
-        let Ok(room) = self.snapshot_buffer.clone().acquire_many_owned(wanted).await else { return Ok(()) };
-        let _ = self.inputs.send(Arrival::Bulk(from, frames, Arc::new(room))).await;
+
+        let Ok(permit) = self.snapshot_buffer.clone().acquire_many_owned(wanted).await else { return Ok(()) };
+        let _ = self.inputs.send(Arrival::Bulk(from, frames, Arc::new(permit))).await;
         Ok(())
     }
 }

@@ -102,27 +102,27 @@ impl Listeners {
         let engine_health = EngineHealth::new();
         let fatal = Fatal::default();
         let event_loop = EventLoop::start("balsa-engine", fatal.clone()).map_err(ServeError::rejected)?;
+
+        // Peers always use the engine's thread. Without client threads, clients do too.
         let peer_runtime = event_loop.handle();
-        let with_engine = config.client_threads() == 0;
-        let accept_runtime = if with_engine { peer_runtime.clone() } else { runtime::Handle::current() };
+        let shares_engine_thread = config.client_threads() == 0;
+        let accept_runtime =
+            if shares_engine_thread { peer_runtime.clone() } else { runtime::Handle::current() };
         let client_threads =
             ClientThreads::start(config.client_threads(), &fatal).map_err(ServeError::rejected)?;
         let spawn: Spawn = Arc::new(client_threads.spawner(&event_loop));
 
-        let client_listener = listen(&accept_runtime, config.listen).await?;
-        let etcd_listener = match config.etcd_listen {
-            Some(address) => Some(listen(&accept_runtime, address).await?),
-            None => None,
-        };
-        let peer_listener = listen(peer_runtime, config.peer_listen).await?;
+        let sockets = Sockets::bind(config, &accept_runtime, peer_runtime).await?;
 
+        // The engine starts later, so the status and the store begin as placeholders, and the queues without
+        // a reader.
         let metrics = Arc::new(Metrics::new().map_err(ServeError::rejected)?);
         let status = before_membership(config, "the lock of the data directory");
         let status = Arc::new(ArcSwap::from_pointee(status));
         let reader = Arc::new(ArcSwap::from_pointee(empty_reader()?));
-        let (requests, waiting_requests) = mpsc::channel(REQUEST_QUEUE);
-        let (inputs, waiting_inputs) = mpsc::channel(INPUT_QUEUE);
-        let (control, waiting_control) = mpsc::channel(CONTROL_QUEUE);
+        let (requests, requests_receiver) = mpsc::channel(REQUEST_QUEUE);
+        let (inputs, inputs_receiver) = mpsc::channel(INPUT_QUEUE);
+        let (control, control_receiver) = mpsc::channel(CONTROL_QUEUE);
         let handle = Handle::new(requests, status.clone(), engine_health.epoch, metrics.clone());
         let hub = Hub::new(config.watches(), reader.clone(), metrics.clone());
         hub.start(handle.clone()).map_err(ServeError::rejected)?;
@@ -130,12 +130,15 @@ impl Listeners {
 
         let service_accounts =
             config.kubernetes_audience.clone().map(|audience| Arc::new(ServiceAccounts::new(audience)));
-        let (recent, inbound) = (Recent::default(), Inbound::default());
+        let recent = Recent::default();
+        let inbound = Inbound::default();
         let mut certificates = JoinSet::new();
         if let Some(key) = &key {
             certificates.spawn(super::certificates::provide(config, key.clients.clone(), metrics.clone())?);
         }
-        let own = [&client_listener, &peer_listener].into_iter().chain(&etcd_listener);
+
+        // Both APIs share one service.
+        let own_listeners = [&sockets.clients, &sockets.peers].into_iter().chain(&sockets.etcd);
         let service = Service::new(ServiceParts {
             handle: handle.clone(),
             hub,
@@ -146,12 +149,9 @@ impl Listeners {
             alive: engine_health.alive(),
             applied_age: engine_health.applied_age(),
             tls: key.as_ref().map(|key| key.clients.clone()),
-            local_access: config.local_access.then(|| LocalAccess::new(own)),
+            local_access: config.local_access.then(|| LocalAccess::new(own_listeners)),
             plain_tokens: config.plain_tokens,
-            client_certificates: config.etcd_client_ca.as_ref().map(|_| ClientCertificates {
-                principal: config.etcd_client_principal.clone(),
-                are_required: config.etcd_require_client_cert,
-            }),
+            client_certificates: client_certificates(config),
             service_accounts: service_accounts.clone(),
             declared_roles: config.roles.iter().flat_map(|roles| roles.0.keys().cloned()).collect(),
             recent: recent.clone(),
@@ -160,24 +160,28 @@ impl Listeners {
             cluster_name: config.cluster_name.clone(),
             console: config.console(),
         });
+
         let (stop_clients, stopped) = watch::channel(false);
-        let etcd = etcd_listener.map(|listener| {
-            let port = |address: SocketAddr| i32::from(address.port());
-            let port_offset = listener.local_addr().map_or(0, port) - port(config.listen);
-            let serving =
-                etcd::serve(listener, service.clone(), port_offset, spawn.clone(), resolves(stopped.clone()));
-            accept_runtime.spawn(serving)
+        let etcd = sockets.etcd.map(|listener| {
+            let port_offset = etcd_port_offset(config, &listener);
+            let shutdown = until_stopped(stopped.clone());
+            accept_runtime.spawn(etcd::serve(listener, service.clone(), port_offset, spawn.clone(), shutdown))
         });
-        let serving = http::serve(client_listener, service.clone(), spawn, resolves(stopped));
+        let serving = http::serve(sockets.clients, service.clone(), spawn, until_stopped(stopped));
         let clients = accept_runtime.spawn(serving);
 
         let inbox = EngineInbox::new(inputs.clone(), control);
-        let (identity, identity_seen) = watch::channel(None);
+        let (identity, identity_receiver) = watch::channel(None);
         let (stop_peers, stopped) = watch::channel(false);
-        let (told, arriving) = (inbox.clone(), inbound.clone());
         let tls = key.as_ref().map(|key| key.tls.clone());
-        let serving =
-            serve_peers(peer_listener, config.peer(tls), identity_seen, told, arriving, resolves(stopped));
+        let serving = serve_peers(
+            sockets.peers,
+            config.peer(tls),
+            identity_receiver,
+            inbox.clone(),
+            inbound.clone(),
+            until_stopped(stopped),
+        );
         let peers = peer_runtime.spawn(serving);
         tracing::info!(clients = %config.listen, peers = %config.peer_listen, data = %config.data.display(), "listening");
 
@@ -206,7 +210,8 @@ impl Listeners {
             _client_threads: client_threads,
             event_loop,
         };
-        let queues = Queues { requests: waiting_requests, inputs: waiting_inputs, control: waiting_control };
+        let queues =
+            Queues { requests: requests_receiver, inputs: inputs_receiver, control: control_receiver };
         Ok((listeners, queues))
     }
 
@@ -219,6 +224,44 @@ impl Listeners {
     pub(super) fn wait_for(&self, config: &Config, what: &str) {
         self.status.store(Arc::new(before_membership(config, what)));
     }
+}
+
+/// The node's listening sockets.
+struct Sockets {
+    clients: TcpListener,
+    etcd: Option<TcpListener>,
+    peers: TcpListener,
+}
+
+impl Sockets {
+    /// Binds the listen addresses, each on the runtime that accepts its connections.
+    async fn bind(
+        config: &Config,
+        accept_runtime: &runtime::Handle,
+        peer_runtime: &runtime::Handle,
+    ) -> Result<Sockets, ServeError> {
+        let clients = listen(accept_runtime, config.listen).await?;
+        let etcd = match config.etcd_listen {
+            Some(address) => Some(listen(accept_runtime, address).await?),
+            None => None,
+        };
+        let peers = listen(peer_runtime, config.peer_listen).await?;
+        Ok(Sockets { clients, etcd, peers })
+    }
+}
+
+/// Returns the port of `etcd_listener` minus the configured port of the HTTP API.
+fn etcd_port_offset(config: &Config, etcd_listener: &TcpListener) -> i32 {
+    let port = |address: SocketAddr| i32::from(address.port());
+    etcd_listener.local_addr().map_or(0, port) - port(config.listen)
+}
+
+/// Returns the settings for client certificates, or `None` if no CA is configured for them.
+fn client_certificates(config: &Config) -> Option<ClientCertificates> {
+    config.etcd_client_ca.as_ref().map(|_| ClientCertificates {
+        principal: config.etcd_client_principal.clone(),
+        are_required: config.etcd_require_client_cert,
+    })
 }
 
 /// Binds `address`, and registers the socket with the I/O driver of `runtime`.
@@ -245,6 +288,6 @@ fn empty_reader() -> Result<Reader, ServeError> {
 }
 
 /// Resolves when `stopped` becomes true or its sender is dropped.
-async fn resolves(mut stopped: watch::Receiver<bool>) {
+async fn until_stopped(mut stopped: watch::Receiver<bool>) {
     let _ = stopped.wait_for(|stopped| *stopped).await;
 }

@@ -37,10 +37,10 @@ impl Notices {
 
 /// Reports diverged data in the data directory, until the operator has deleted it. While there is none, looks
 /// again only when `found_diverged` is notified.
-pub(super) async fn report_set_aside_data(folder: DiskDir, found_diverged: Arc<Notify>, notices: Notices) {
+pub(super) async fn report_set_aside_data(dir: DiskDir, found_diverged: Arc<Notify>, notices: Notices) {
     loop {
-        let folder = folder.clone();
-        match tokio::task::spawn_blocking(move || set_aside::find_diverged(&folder)).await {
+        let dir = dir.clone();
+        match tokio::task::spawn_blocking(move || set_aside::find_diverged(&dir)).await {
             Ok(Ok(Some(path))) => {
                 let path = std::path::absolute(&path).unwrap_or(path);
                 notices.set(NoticeKind::SetAside, Some(path.display().to_string())).await;
@@ -68,6 +68,7 @@ pub(super) async fn report_former_members(mut reports: mpsc::Receiver<String>, n
             }
             () = sleep_until(next_expiry.unwrap_or_else(Instant::now)), if next_expiry.is_some() => {}
         }
+
         expiries.retain(|_, expiry| *expiry > Instant::now());
         if expiries.len() > REPORTS_MAX {
             expiries.pop_last();
@@ -78,12 +79,12 @@ pub(super) async fn report_former_members(mut reports: mpsc::Receiver<String>, n
 
 /// Tells the engine if the cluster has continued without this node, although no Raft connection says so.
 pub(super) async fn leave_if_excluded(
-    folder: DiskDir,
+    dir: DiskDir,
     settings: MembershipSettings,
     handle: Handle,
     notices: Notices,
 ) {
-    let by = membership::wait_until_excluded(&folder, &settings, &handle).await;
+    let by = membership::wait_until_excluded(&dir, &settings, &handle).await;
     let _ = notices.0.send(Arrival::Event(Event::ToldRemoved { by })).await;
 }
 
@@ -111,6 +112,7 @@ pub(super) async fn report_other_cluster(
 ) {
     let mut interval = INTERVAL / 4;
     sleep(interval).await;
+
     let status = handle.status();
     let is_alone = status.members.iter().map(|listed| listed.id).eq([member.node]);
     if is_alone && (settings.join.is_some() || settings.initial_peers.len() > 1) {
@@ -121,6 +123,7 @@ pub(super) async fn report_other_cluster(
              To abandon this data and join another cluster, run `balsa-node set-aside` first"
         );
     }
+
     loop {
         let detail = membership::contradicting_setting(member.cluster, &settings, &handle.status()).await;
         notices.set(NoticeKind::OtherCluster, detail).await;
@@ -147,6 +150,7 @@ pub(super) async fn finish_join(
             notices.set(NoticeKind::UnfinishedJoin, None).await;
             continue;
         }
+
         match membership::repeat_join(&member, &settings).await {
             JoinProgress::Blocked(obstacle) => notices.set(NoticeKind::UnfinishedJoin, Some(obstacle)).await,
             JoinProgress::Removed { by } => {

@@ -20,20 +20,23 @@ const RESERVE_INTERVAL: Duration = Duration::from_secs(1);
 /// in the StatefulSet.
 pub(super) async fn returned(
     config: &Config,
-    folder: &DiskDir,
+    dir: &DiskDir,
     settings: &MembershipSettings,
-    told: &mut mpsc::UnboundedReceiver<(Departure, Status)>,
+    departures: &mut mpsc::UnboundedReceiver<(Departure, Status)>,
 ) -> Result<(), ServeError> {
-    let Some((departure, status)) = told.recv().await else {
+    let Some((departure, status)) = departures.recv().await else {
         return std::future::pending().await; // the engine has stopped, and reports its error through `Fatal`
     };
+
     if departure == Departure::Diverged {
-        reserve_directory(config, folder).await;
+        reserve_directory(config, dir).await;
     }
-    record_removal(folder, &status).map_err(|error| ServeError::Member(error.to_string()))?;
+    record_removal(dir, &status).map_err(|error| ServeError::Member(error.to_string()))?;
     if departure != Departure::Removed {
         return Ok(());
     }
+
+    // The removal was intentional, so the node stays out unless one of these shows otherwise.
     let wanted_again = async {
         match &settings.kubernetes {
             Some(api) => kubernetes::wanted_again(api, status.slot).await,
@@ -43,18 +46,18 @@ pub(super) async fn returned(
     tokio::select! {
         () = wanted_again => {}
         // The node was cut off while a majority went back in time and removed it.
-        () = membership::wait_until_contradicted(folder, settings) => {}
+        () = membership::wait_until_contradicted(dir, settings) => {}
     }
     Ok(())
 }
 
 /// Waits until the diverged data has a directory. That may need an operator, who must first free space, or
 /// delete earlier diverged data.
-async fn reserve_directory(config: &Config, folder: &DiskDir) {
+async fn reserve_directory(config: &Config, dir: &DiskDir) {
     // A new log has an active, a prepared and a spare segment.
     let needed_bytes = 3 * config.log_segment_bytes;
     let mut is_logged = false;
-    while let Err(error) = set_aside::reserve_for_diverged(folder, needed_bytes) {
+    while let Err(error) = set_aside::reserve_for_diverged(dir, needed_bytes) {
         if !std::mem::replace(&mut is_logged, true) {
             tracing::error!(%error, "cannot set the diverged data aside yet");
         }
@@ -62,8 +65,8 @@ async fn reserve_directory(config: &Config, folder: &DiskDir) {
     }
 }
 
-fn record_removal(folder: &DiskDir, status: &Status) -> Result<(), IdentityError> {
-    let Some(mut own) = identity::load(folder)? else { return Ok(()) };
+fn record_removal(dir: &DiskDir, status: &Status) -> Result<(), IdentityError> {
+    let Some(mut own) = identity::load(dir)? else { return Ok(()) };
     own.removed = true;
 
     // A node that has received no log yet keeps the members that it learned when it joined.
@@ -71,5 +74,5 @@ fn record_removal(folder: &DiskDir, status: &Status) -> Result<(), IdentityError
         let others = status.members.iter().filter(|member| Some(member.id) != status.node);
         own.members = others.map(|member| (member.slot, member.peer_address.clone())).collect();
     }
-    identity::save(folder, &own)
+    identity::save(dir, &own)
 }

@@ -20,16 +20,17 @@ const LOG_READS_MAX: usize = 4;
 
 /// The files of a running member.
 pub(super) struct Scrub {
-    pub(super) folder: DiskDir,
+    pub(super) dir: DiskDir,
     pub(super) log: Verifier,
     /// The identity as it was last read.
     pub(super) identity: Option<Identity>,
     pub(super) incarnation: u64,
 }
 
+/// The outcome of one pass over the files.
 #[derive(PartialEq, Eq)]
-enum Found {
-    Nothing,
+enum PassResult {
+    Clean,
     DamagedLog(String),
     /// Other files are damaged, and the pass could not repair them.
     DamagedFiles(String),
@@ -46,28 +47,31 @@ impl Scrub {
             let pass = tokio::task::spawn_blocking(move || (self.pass(), self));
             let Ok((found, scrub)) = pass.await else { return };
             self = scrub;
-            if let Found::DamagedLog(_) = found {
+
+            if let PassResult::DamagedLog(_) = found {
                 // Sending to the engine fails only during shutdown.
                 let _ = inputs.send(Arrival::Event(Event::LogDamaged)).await;
             }
-            pause = if found == Found::Nothing { interval / 2 } else { RETRY_DELAY.min(interval / 2) };
+            pause = if found == PassResult::Clean { interval / 2 } else { RETRY_DELAY.min(interval / 2) };
+
             // Only a clean pass shows that a repair has succeeded.
             let damage = match found {
-                Found::DamagedLog(damage) | Found::DamagedFiles(damage) => Some(damage),
-                Found::Nothing => None,
-                Found::Unknown => continue,
+                PassResult::DamagedLog(damage) | PassResult::DamagedFiles(damage) => Some(damage),
+                PassResult::Clean => None,
+                PassResult::Unknown => continue,
             };
             Notices(inputs.clone()).set(NoticeKind::DamagedFiles, damage).await;
         }
     }
 
-    fn pass(&mut self) -> Found {
+    fn pass(&mut self) -> PassResult {
         // A directory without a store is probably the mount point of an unavailable volume, and must stay
         // empty.
-        if !self.folder.disk.exists(&self.folder.path.join("state")).unwrap_or(false) {
-            tracing::error!(directory = %self.folder.path.display(), "the data directory is unreadable, so this node could not start again");
-            return Found::DamagedFiles("the data directory is unreadable".to_owned());
+        if !self.dir.disk.exists(&self.dir.path.join("state")).unwrap_or(false) {
+            tracing::error!(directory = %self.dir.path.display(), "the data directory is unreadable, so this node could not start again");
+            return PassResult::DamagedFiles("the data directory is unreadable".to_owned());
         }
+
         let small_files = self.repair_small_files();
         if let Err(error) = &small_files {
             tracing::error!(
@@ -75,17 +79,20 @@ impl Scrub {
                 "a damaged file in the data directory cannot be repaired"
             );
         }
+
         match (self.verify_log(), small_files) {
-            (Found::Nothing, Err(error)) => Found::DamagedFiles(format!("{error:#}")),
+            (PassResult::Clean, Err(error)) => PassResult::DamagedFiles(format!("{error:#}")),
             (found, _) => found,
         }
     }
 
-    fn verify_log(&self) -> Found {
+    /// Verifies the log. The node writes to it meanwhile, so damage counts only if two reads in a row report
+    /// the same.
+    fn verify_log(&self) -> PassResult {
         let mut previous = None;
         for _ in 0..LOG_READS_MAX {
             let damage = match self.log.verify() {
-                Ok(()) => return Found::Nothing,
+                Ok(()) => return PassResult::Clean,
                 Err(OpenError::Damaged { file, offset, why }) => {
                     format!("{} is damaged at byte {offset}: {why}", file.display())
                 }
@@ -93,28 +100,31 @@ impl Scrub {
             };
             if previous.as_ref() == Some(&damage) {
                 tracing::error!(damage, "the log on disk is damaged, and its files must be replaced");
-                return Found::DamagedLog(damage);
+                return PassResult::DamagedLog(damage);
             }
             previous = Some(damage);
         }
-        Found::Unknown
+        PassResult::Unknown
     }
 
+    /// Rewrites a damaged identity or incarnation number from memory, and deletes damaged installation
+    /// records.
     fn repair_small_files(&mut self) -> anyhow::Result<()> {
         let report =
             |file: &str| tracing::error!(file, "a file in the data directory was damaged, and is repaired");
-        match (identity::load(&self.folder), &self.identity) {
+        match (identity::load(&self.dir), &self.identity) {
             (Ok(Some(identity)), _) => self.identity = Some(identity),
             (_, Some(identity)) => {
-                identity::save(&self.folder, identity)?;
+                identity::save(&self.dir, identity)?;
                 report(identity::FILE);
             }
             (loaded, None) => drop(loaded?),
         }
-        if incarnation::repair(&self.folder, self.incarnation)? {
+
+        if incarnation::repair(&self.dir, self.incarnation)? {
             report(incarnation::FILE);
         }
-        apply_stage::remove_damaged_records(&self.folder)?.into_iter().for_each(report);
+        apply_stage::remove_damaged_records(&self.dir)?.into_iter().for_each(report);
         Ok(())
     }
 }

@@ -23,18 +23,20 @@ pub(super) fn report(status: Arc<ArcSwap<Status>>, is_alive: Probe<bool>) -> Joi
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return task;
     }
+
+    // Three pings per watchdog period leave a margin for a late one.
     let interval = sd_notify::watchdog_enabled().map_or(INTERVAL, |limit| INTERVAL.min(limit / 3));
     task.spawn(async move {
-        tell(NotifyState::Ready);
-        let mut told = String::new();
+        notify(NotifyState::Ready);
+        let mut last_line = String::new();
         loop {
             let line = status_line(&status.load());
-            if line != told {
-                tell(NotifyState::Status(&line));
-                told = line;
+            if line != last_line {
+                notify(NotifyState::Status(&line));
+                last_line = line;
             }
             if is_alive() {
-                tell(NotifyState::Watchdog);
+                notify(NotifyState::Watchdog);
             }
             tokio::time::sleep(interval).await;
         }
@@ -44,10 +46,10 @@ pub(super) fn report(status: Arc<ArcSwap<Status>>, is_alive: Probe<bool>) -> Joi
 
 /// Notifies systemd that shutdown has begun.
 pub(super) fn stopping() {
-    tell(NotifyState::Stopping);
+    notify(NotifyState::Stopping);
 }
 
-fn tell(what: NotifyState<'_>) {
+fn notify(what: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[what]) {
         tracing::debug!(%error, "cannot notify systemd");
     }
@@ -57,12 +59,13 @@ fn status_line(status: &Status) -> String {
     if let Some(what) = &status.waiting_for {
         return format!("waits for {what}");
     }
+
     let voters = status.members.iter().filter(|member| member.voter);
     match (status.phase, status.leader) {
         (Phase::Stopping, _) => "is stopping".to_owned(),
         (_, Some(leader)) if Some(leader) == status.node => {
-            let response = voters.clone().filter(|member| member.active != Some(false)).count();
-            format!("leader; {response} of {} voters answer", voters.count())
+            let responding = voters.clone().filter(|member| member.active != Some(false)).count();
+            format!("leader; {responding} of {} voters answer", voters.count())
         }
         (_, Some(_)) => {
             format!(

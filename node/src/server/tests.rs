@@ -70,9 +70,9 @@ async fn a_node_that_is_removed_before_it_has_published_a_status_remembers_its_p
     assert!(listeners.inputs.send(Arrival::Event(Event::ToldRemoved { by: NodeId(1) })).await.is_ok());
     listeners.status = Arc::default();
     let mut node = start(&config, &mut listeners, queues, &data, &local).await.unwrap();
-    removal::returned(&config, &data.folder, &data.settings, &mut node.removed).await.unwrap();
+    removal::returned(&config, &data.dir, &data.settings, &mut node.removed).await.unwrap();
 
-    let recorded = identity::load(&data.folder).unwrap().unwrap();
+    let recorded = identity::load(&data.dir).unwrap().unwrap();
     assert_eq!(recorded.members, [(1, data.settings.initial_peers[&1].clone())]);
     stop(&config, listeners, node, true).await;
 }
