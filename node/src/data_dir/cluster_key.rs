@@ -30,29 +30,32 @@ pub fn read(path: &Path) -> Result<(Vec<u8>, ClusterKeys), KeyFileError> {
     Ok((file, keys))
 }
 
-/// Returns the path of the cluster key's copy in the data directory `folder`, if the copy exists.
-pub fn copy_in(folder: &Path) -> Option<PathBuf> {
-    Some(folder.join(COPY)).filter(|copy| copy.exists())
+/// Returns the path of the cluster key's copy in the data directory `data`, if the copy exists.
+pub fn copy_in(data: &Path) -> Option<PathBuf> {
+    Some(data.join(COPY)).filter(|copy| copy.exists())
 }
 
 /// Saves a copy of the cluster key file atomically and durably, readable only by this user.
-pub fn save(folder: &DiskDir, file: &[u8]) -> io::Result<()> {
-    let (path, new) = (folder.path.join(COPY), folder.path.join(format!("{COPY}.new")));
+pub fn save(dir: &DiskDir, file: &[u8]) -> io::Result<()> {
+    let path = dir.path.join(COPY);
+    let new = dir.path.join(format!("{COPY}.new"));
     let _ = fs::remove_file(&new); // a crash may have left this temporary file behind
+
     let mut copy = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
     copy.write_all(file)?;
     copy.sync_all()?;
+
     fs::rename(&new, &path)?;
-    folder.disk.sync_dir(&folder.path)
+    dir.disk.sync_dir(&dir.path)
 }
 
 /// Returns whether the node rejects peers that do not have the cluster key. A node with an empty data
 /// directory does so from the start.
-pub fn is_closed(folder: &Path) -> bool {
-    folder.join(CLOSED).exists() || !folder.join(identity::FILE).exists()
+pub fn is_closed(data: &Path) -> bool {
+    data.join(CLOSED).exists() || !data.join(identity::FILE).exists()
 }
 
 /// Records permanently that the node rejects peers without the cluster key.
-pub fn close(folder: &DiskDir) -> io::Result<()> {
-    durable_file::write(folder, CLOSED, b"")
+pub fn close(dir: &DiskDir) -> io::Result<()> {
+    durable_file::write(dir, CLOSED, b"")
 }

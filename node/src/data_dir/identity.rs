@@ -92,6 +92,7 @@ pub enum IdentityError {
     Damaged(String),
 }
 
+/// The JSON form of an [`Identity`]. A cluster ID of 0 stands for none.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     format: u32,
@@ -114,19 +115,23 @@ struct Stored {
 }
 
 /// Loads the identity from a data directory. Returns `None` if the directory has no identity file.
-pub fn load(folder: &DiskDir) -> Result<Option<Identity>, IdentityError> {
-    let Some(bytes) = durable_file::read(folder, FILE)? else { return Ok(None) };
+pub fn load(dir: &DiskDir) -> Result<Option<Identity>, IdentityError> {
+    let Some(bytes) = durable_file::read(dir, FILE)? else { return Ok(None) };
+
+    // The file is one line of JSON, followed by a line with its checksum.
     let text = String::from_utf8(bytes).map_err(|_| IdentityError::Damaged("not text".into()))?;
     let (body, sum) =
         text.trim_end().rsplit_once('\n').ok_or(IdentityError::Damaged("no checksum line".into()))?;
     if sum != checksum(body) {
         return Err(IdentityError::Damaged("its checksum does not match".into()));
     }
+
     let stored: Stored =
         serde_json::from_str(body).map_err(|error| IdentityError::Damaged(error.to_string()))?;
     if stored.format != FORMAT || stored.node == 0 {
         return Err(IdentityError::Damaged(format!("format {} is not known to this build", stored.format)));
     }
+
     Ok(Some(Identity {
         cluster: (stored.cluster != 0).then_some(ClusterId(stored.cluster)),
         node: NodeId(stored.node),
@@ -141,7 +146,7 @@ pub fn load(folder: &DiskDir) -> Result<Option<Identity>, IdentityError> {
 }
 
 /// Saves the node's identity atomically. It is durable when this returns.
-pub fn save(folder: &DiskDir, identity: &Identity) -> Result<(), IdentityError> {
+pub fn save(dir: &DiskDir, identity: &Identity) -> Result<(), IdentityError> {
     let stored = Stored {
         format: FORMAT,
         cluster: identity.cluster.map_or(0, |cluster| cluster.0),
@@ -154,16 +159,17 @@ pub fn save(folder: &DiskDir, identity: &Identity) -> Result<(), IdentityError> 
         removed: identity.removed,
         members: identity.members.clone(),
     };
+
     let body = serde_json::to_string(&stored).map_err(io::Error::other)?;
     let text = format!("{body}\n{}\n", checksum(&body));
-    Ok(durable_file::write(folder, FILE, text.as_bytes())?)
+    Ok(durable_file::write(dir, FILE, text.as_bytes())?)
 }
 
 /// Deletes the identity file. This is safe only if the node has never voted or acknowledged entries under
 /// that identity.
-pub fn discard(folder: &DiskDir) -> Result<(), IdentityError> {
-    folder.disk.remove(&folder.path.join(FILE))?;
-    folder.disk.sync_dir(&folder.path)?;
+pub fn discard(dir: &DiskDir) -> Result<(), IdentityError> {
+    dir.disk.remove(&dir.path.join(FILE))?;
+    dir.disk.sync_dir(&dir.path)?;
     Ok(())
 }
 

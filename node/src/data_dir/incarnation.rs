@@ -23,8 +23,8 @@ const APART: u64 = 1 << 20;
 ///
 /// If the disk is full, the number is not stored, because a full disk must not prevent startup. The next
 /// start then relies on the wall clock to exceed this number.
-pub fn next(folder: &DiskDir, now_us: u64) -> io::Result<u64> {
-    let least = match durable_file::read(folder, FILE)? {
+pub fn next(dir: &DiskDir, now_us: u64) -> io::Result<u64> {
+    let least = match durable_file::read(dir, FILE)? {
         None => 0,
         Some(bytes) => {
             let last = parse(&bytes).ok_or_else(|| {
@@ -36,7 +36,8 @@ pub fn next(folder: &DiskDir, now_us: u64) -> io::Result<u64> {
         }
     };
     let next = (now_us & MAX).max(least);
-    match durable_file::write(folder, FILE, format!("{next}\n").as_bytes()) {
+
+    match durable_file::write(dir, FILE, format!("{next}\n").as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::StorageFull => {
             tracing::warn!(next, "cannot store the incarnation number because the disk is full");
         }
@@ -47,12 +48,12 @@ pub fn next(folder: &DiskDir, now_us: u64) -> io::Result<u64> {
 
 /// Stores the running process's number `current` again if the file does not contain it. Returns whether that
 /// was necessary.
-pub fn repair(folder: &DiskDir, current: u64) -> io::Result<bool> {
-    let stored = durable_file::read(folder, FILE).ok().flatten().and_then(|bytes| parse(&bytes));
+pub fn repair(dir: &DiskDir, current: u64) -> io::Result<bool> {
+    let stored = durable_file::read(dir, FILE).ok().flatten().and_then(|bytes| parse(&bytes));
     if stored == Some(current) {
         return Ok(false);
     }
-    durable_file::write(folder, FILE, format!("{current}\n").as_bytes()).map(|()| true)
+    durable_file::write(dir, FILE, format!("{current}\n").as_bytes()).map(|()| true)
 }
 
 fn parse(bytes: &[u8]) -> Option<u64> {

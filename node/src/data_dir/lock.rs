@@ -61,6 +61,7 @@ impl DataDirLock {
                 _ => error.to_string(),
             },
         };
+
         // Create the directory durably, so that its entry in the parent survives a power failure.
         RealDisk.create_dir_all(folder).map_err(unusable)?;
         let path = folder.join("lock");
@@ -90,9 +91,12 @@ impl DataDirLock {
 
 /// Kills the node that has locked the data directory with SIGKILL.
 pub fn kill_holder(folder: &Path) -> anyhow::Result<()> {
+    // A PID file without a held lock was left by a killed node, and its ID may belong to another process by
+    // now.
     let is_held = folder.is_dir() && matches!(DataDirLock::try_take(folder), Err(LockError::Held));
     let pid =
         std::fs::read_to_string(folder.join(PID_FILE)).ok().and_then(|text| text.trim().parse::<u32>().ok());
+
     match pid.filter(|_| is_held).and_then(|pid| Pid::from_raw(pid.try_into().ok()?)) {
         None => anyhow::bail!("no node is running in {}", folder.display()),
         Some(pid) if pid.is_init() => {
@@ -153,7 +157,8 @@ fn leave_to(owner: &Stat, folder: OwnedFd) -> io::Result<()> {
 fn leave_entry_to(owner: &Stat, folder: &OwnedFd, name: &CStr) -> io::Result<bool> {
     let found = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
     if found.st_uid == 0 {
-        let (user, group) = (Uid::from_raw(owner.st_uid), Gid::from_raw(owner.st_gid));
+        let user = Uid::from_raw(owner.st_uid);
+        let group = Gid::from_raw(owner.st_gid);
         chownat(folder, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
     }
     Ok(FileType::from_raw_mode(found.st_mode).is_dir())

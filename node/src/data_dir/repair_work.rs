@@ -23,9 +23,9 @@ const SCRATCH: &str = "sorting-";
 
 /// Returns the name of the repair command that was interrupted in this data directory, if any. A node must
 /// not start until that command has finished.
-pub(crate) fn unfinished_command(folder: &DiskDir) -> io::Result<Option<&'static str>> {
+pub(crate) fn unfinished_command(dir: &DiskDir) -> io::Result<Option<&'static str>> {
     for (file, command) in [(RECOVERY, "recover"), (RESTORE, "restore")] {
-        if folder.disk.exists(&folder.path.join(file))? {
+        if dir.disk.exists(&dir.path.join(file))? {
             return Ok(Some(command));
         }
     }
@@ -34,59 +34,64 @@ pub(crate) fn unfinished_command(folder: &DiskDir) -> io::Result<Option<&'static
 
 /// Returns whether a restore has left temporary files. It creates them before it records its progress in
 /// [`RESTORE`].
-pub(crate) fn has_temporary_files(folder: &DiskDir) -> io::Result<bool> {
-    Ok(folder.disk.exists(&folder.path.join(INCOMING))? || !ScratchDir::list(&folder.path)?.is_empty())
+pub(crate) fn has_temporary_files(dir: &DiskDir) -> io::Result<bool> {
+    Ok(dir.disk.exists(&dir.path.join(INCOMING))? || !ScratchDir::list(&dir.path)?.is_empty())
 }
 
 /// Returns whether the data directory at `path` is known to hold an unfinished repair.
 pub(crate) fn is_under_repair(path: &Path) -> bool {
-    let folder = DiskDir { disk: Arc::new(RealDisk), path: path.to_owned() };
-    matches!(unfinished_command(&folder), Ok(Some(_)))
-        || has_temporary_files(&folder).unwrap_or(false)
-        || is_restore_expected(&folder).unwrap_or(false)
+    let dir = DiskDir { disk: Arc::new(RealDisk), path: path.to_owned() };
+    matches!(unfinished_command(&dir), Ok(Some(_)))
+        || has_temporary_files(&dir).unwrap_or(false)
+        || is_restore_expected(&dir).unwrap_or(false)
 }
 
 /// Deletes the temporary files that a killed restore left behind. The caller must hold the data directory's
 /// lock.
-pub(crate) fn sweep(folder: &DiskDir) -> io::Result<()> {
-    ScratchDir::sweep(&folder.path)?;
-    let left = folder.path.join(INCOMING);
-    if folder.disk.exists(&left)? { folder.disk.remove(&left) } else { Ok(()) }
+pub(crate) fn sweep(dir: &DiskDir) -> io::Result<()> {
+    ScratchDir::sweep(&dir.path)?;
+    let incoming = dir.path.join(INCOMING);
+    if dir.disk.exists(&incoming)? { dir.disk.remove(&incoming) } else { Ok(()) }
 }
 
 /// Records that the operator wants restored data in this directory.
-pub(crate) fn expect_restore(folder: &DiskDir) -> io::Result<()> {
+pub(crate) fn expect_restore(dir: &DiskDir) -> io::Result<()> {
     // An empty file can be created even on a disk that has no space for data.
-    fs::File::create(folder.path.join(EXPECTED))?;
-    folder.disk.sync_dir(&folder.path)
+    fs::File::create(dir.path.join(EXPECTED))?;
+    dir.disk.sync_dir(&dir.path)
 }
 
-pub(crate) fn is_restore_expected(folder: &DiskDir) -> io::Result<bool> {
-    folder.disk.exists(&folder.path.join(EXPECTED))
+pub(crate) fn is_restore_expected(dir: &DiskDir) -> io::Result<bool> {
+    dir.disk.exists(&dir.path.join(EXPECTED))
 }
 
-pub(crate) fn end_expected_restore(folder: &DiskDir) -> io::Result<()> {
-    if is_restore_expected(folder)? { folder.disk.remove(&folder.path.join(EXPECTED)) } else { Ok(()) }
+pub(crate) fn end_expected_restore(dir: &DiskDir) -> io::Result<()> {
+    if is_restore_expected(dir)? { dir.disk.remove(&dir.path.join(EXPECTED)) } else { Ok(()) }
 }
 
 /// Records that a restore at bootstrap is about to create the store.
-pub(crate) fn begin_initial_restore(folder: &DiskDir) -> io::Result<()> {
-    durable_file::write(folder, INITIAL_RESTORE, b"")
+pub(crate) fn begin_initial_restore(dir: &DiskDir) -> io::Result<()> {
+    durable_file::write(dir, INITIAL_RESTORE, b"")
 }
 
 /// Ends a restore at bootstrap, if one has begun. Creating the log commits the restore. Without a log, no
 /// cluster has used the restored store, so it is deleted.
-pub(crate) fn end_initial_restore(folder: &DiskDir) -> io::Result<()> {
-    let (disk, marker, state) = (&folder.disk, folder.path.join(INITIAL_RESTORE), folder.path.join("state"));
+pub(crate) fn end_initial_restore(dir: &DiskDir) -> io::Result<()> {
+    let disk = &dir.disk;
+    let marker = dir.path.join(INITIAL_RESTORE);
     if !disk.exists(&marker)? {
         return Ok(());
     }
-    if !Log::exists(&boot::log_folder(folder)).map_err(io::Error::other)? && disk.exists(&state)? {
+
+    // The marker is deleted last, so that a crash cannot leave an unused store without it.
+    let state = dir.path.join("state");
+    let has_log = Log::exists(&boot::log_folder(dir)).map_err(io::Error::other)?;
+    if !has_log && disk.exists(&state)? {
         disk.remove_dir_all(&state)?;
-        disk.sync_dir(&folder.path)?;
+        disk.sync_dir(&dir.path)?;
     }
     disk.remove(&marker)?;
-    disk.sync_dir(&folder.path)
+    disk.sync_dir(&dir.path)
 }
 
 /// A temporary directory in which a restore sorts the keys of an etcd snapshot. It is inside the data
@@ -118,6 +123,7 @@ impl ScratchDir {
         let is_scratch = |name: &str| {
             name.strip_prefix(SCRATCH).is_some_and(|id| id.len() == 16 && u64::from_str_radix(id, 16).is_ok())
         };
+
         let mut found = Vec::new();
         if !data.exists() {
             return Ok(found);

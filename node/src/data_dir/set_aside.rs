@@ -35,26 +35,19 @@ const STATE: &str = "state";
 
 /// Moves the data of the member `removed` into a subdirectory, and returns the new identity under which the
 /// node rejoins.
-pub fn set_aside(folder: &DiskDir, removed: &Identity, new_id: u64) -> Result<Identity, IdentityError> {
-    move_data(folder, removed)?;
-    let (disk, kept) = (&folder.disk, kept_in(folder, removed.node)?);
+pub fn set_aside(dir: &DiskDir, removed: &Identity, new_id: u64) -> Result<Identity, IdentityError> {
+    move_data(dir, removed)?;
+    let kept = kept_in(dir, removed.node)?;
+
+    // The new identity keeps the cluster ID, so that the node rejoins no other cluster.
     let own = Identity {
         cluster: removed.cluster,
         members: removed.members.clone(),
         ..Identity::without_bootstrap(None, NodeId(new_id), None)
     };
-    identity::save(folder, &own)?;
-    let history = |path: &Path| history_in(folder, path, removed.cluster?);
-    let newest = history(&kept.path).map(|(_, history)| history).unwrap_or_default();
-    for older in list(folder, PREFIX)?.into_iter().filter(|older| *older != kept.path) {
-        match history(&older) {
-            Some((node, history)) if history.contradicts(&newest) => keep_as_diverged(folder, node)?,
-            // The node has not caught up since, so this copy may still turn out to have diverged.
-            Some((_, history)) if history.last() > newest.last() => {}
-            _ => disk.remove_dir_all(&older)?,
-        }
-    }
-    disk.sync_dir(&folder.path)?;
+    identity::save(dir, &own)?;
+
+    delete_older_copies(dir, &kept.path, removed.cluster)?;
     tracing::warn!(
         removed = %removed.node, new = %own.node, kept_in = %kept.path.display(),
         "this node is no longer a member: its data was set aside, and it joins again under a new identity"
@@ -62,108 +55,136 @@ pub fn set_aside(folder: &DiskDir, removed: &Identity, new_id: u64) -> Result<Id
     Ok(own)
 }
 
+/// Deletes the data of earlier removed members, unless its history contradicts or exceeds that in
+/// `newest_path`.
+fn delete_older_copies(
+    dir: &DiskDir,
+    newest_path: &Path,
+    cluster: Option<ClusterId>,
+) -> Result<(), IdentityError> {
+    let history = |path: &Path| history_in(dir, path, cluster?);
+    let newest = history(newest_path).map(|(_, history)| history).unwrap_or_default();
+
+    for older in list(dir, PREFIX)?.into_iter().filter(|older| older.as_path() != newest_path) {
+        match history(&older) {
+            Some((node, history)) if history.contradicts(&newest) => keep_as_diverged(dir, node)?,
+            // The node has not caught up since, so this copy may still turn out to have diverged.
+            Some((_, history)) if history.last() > newest.last() => {}
+            _ => dir.disk.remove_dir_all(&older)?,
+        }
+    }
+    Ok(dir.disk.sync_dir(&dir.path)?)
+}
+
 /// Returns the subdirectory that keeps the old data of the removed member `removed`.
-pub fn kept_in(folder: &DiskDir, removed: NodeId) -> io::Result<DiskDir> {
-    let has_diverged = folder.disk.exists(&subdirectory(folder, DIVERGED_PREFIX, removed))?;
+pub fn kept_in(dir: &DiskDir, removed: NodeId) -> io::Result<DiskDir> {
+    let has_diverged = dir.disk.exists(&subdirectory(dir, DIVERGED_PREFIX, removed))?;
     let prefix = if has_diverged { DIVERGED_PREFIX } else { PREFIX };
-    Ok(DiskDir { disk: folder.disk.clone(), path: subdirectory(folder, prefix, removed) })
+    Ok(DiskDir { disk: dir.disk.clone(), path: subdirectory(dir, prefix, removed) })
 }
 
 /// Creates the directory to which [`set_aside`] then moves this node's diverged data. Fails if there is an
 /// earlier one, or if the disk lacks the `needed_bytes` with which the node starts again.
-pub fn reserve_for_diverged(folder: &DiskDir, needed_bytes: u64) -> io::Result<()> {
-    if folder.disk.free_bytes(&folder.path)? < needed_bytes {
+pub fn reserve_for_diverged(dir: &DiskDir, needed_bytes: u64) -> io::Result<()> {
+    if dir.disk.free_bytes(&dir.path)? < needed_bytes {
         return Err(io::Error::other(format!("the disk needs {needed_bytes} free bytes")));
     }
-    let own = identity::load(folder).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
-    let path = subdirectory(folder, DIVERGED_PREFIX, own.node);
-    match find_diverged(folder)? {
+
+    let own = identity::load(dir).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
+    let path = subdirectory(dir, DIVERGED_PREFIX, own.node);
+    match find_diverged(dir)? {
         Some(earlier) if earlier != path => Err(io::Error::other(format!(
             "{} holds earlier diverged data: export its keys, and delete it with `balsa-node clear-aside`",
             earlier.display()
         ))),
-        _ => folder.disk.create_dir_all(&path),
+        _ => dir.disk.create_dir_all(&path),
     }
 }
 
 /// Returns the first directory with diverged data, if there is one.
-pub fn find_diverged(folder: &DiskDir) -> io::Result<Option<PathBuf>> {
-    Ok(list(folder, DIVERGED_PREFIX)?.into_iter().next())
+pub fn find_diverged(dir: &DiskDir) -> io::Result<Option<PathBuf>> {
+    Ok(list(dir, DIVERGED_PREFIX)?.into_iter().next())
 }
 
 /// Returns the ID and the history of the removed member of `cluster` with the newest data that the directory
 /// keeps, if any.
-pub fn find_removed(folder: &DiskDir, cluster: ClusterId) -> Option<(NodeId, CommitHistory)> {
-    let kept = list(folder, PREFIX).ok()?;
-    kept.iter().filter_map(|path| history_in(folder, path, cluster)).max_by_key(|(_, history)| history.last())
+pub fn find_removed(dir: &DiskDir, cluster: ClusterId) -> Option<(NodeId, CommitHistory)> {
+    let kept = list(dir, PREFIX).ok()?;
+    kept.iter().filter_map(|path| history_in(dir, path, cluster)).max_by_key(|(_, history)| history.last())
 }
 
 /// Returns the readable identities of all former members whose data the directory keeps.
-pub fn list_identities(folder: &DiskDir) -> Vec<Identity> {
+pub fn list_identities(dir: &DiskDir) -> Vec<Identity> {
     let paths =
-        [PREFIX, DIVERGED_PREFIX].into_iter().flat_map(|prefix| list(folder, prefix).unwrap_or_default());
-    paths.filter_map(|path| identity::load(&DiskDir { disk: folder.disk.clone(), path }).ok()?).collect()
+        [PREFIX, DIVERGED_PREFIX].into_iter().flat_map(|prefix| list(dir, prefix).unwrap_or_default());
+    paths.filter_map(|path| identity::load(&DiskDir { disk: dir.disk.clone(), path }).ok()?).collect()
 }
 
 /// Returns the history in the mark of a member's directory, unless that mark is missing or torn.
-pub fn read_history(folder: &DiskDir, cluster: ClusterId, node: NodeId) -> Option<CommitHistory> {
-    let (_, mark) = MarkFile::open(folder, LogIdentity { cluster: cluster.0, node: node.0 });
+pub fn read_history(dir: &DiskDir, cluster: ClusterId, node: NodeId) -> Option<CommitHistory> {
+    let (_, mark) = MarkFile::open(dir, LogIdentity { cluster: cluster.0, node: node.0 });
     Some(mark?.history)
 }
 
-fn list(folder: &DiskDir, prefix: &str) -> io::Result<Vec<PathBuf>> {
-    let names = folder.disk.list(&folder.path)?;
-    Ok(names.iter().filter(|name| name.starts_with(prefix)).map(|name| folder.path.join(name)).collect())
+fn list(dir: &DiskDir, prefix: &str) -> io::Result<Vec<PathBuf>> {
+    let names = dir.disk.list(&dir.path)?;
+    Ok(names.iter().filter(|name| name.starts_with(prefix)).map(|name| dir.path.join(name)).collect())
 }
 
 /// Returns the ID and the history of the member whose data was set aside in `path`.
-fn history_in(folder: &DiskDir, path: &Path, cluster: ClusterId) -> Option<(NodeId, CommitHistory)> {
-    let node = NodeId(u64::from_str_radix(path.file_name()?.to_str()?.rsplit_once('-')?.1, 16).ok()?);
-    let kept = DiskDir { disk: folder.disk.clone(), path: path.to_owned() };
+fn history_in(dir: &DiskDir, path: &Path, cluster: ClusterId) -> Option<(NodeId, CommitHistory)> {
+    let (_prefix, hex_id) = path.file_name()?.to_str()?.rsplit_once('-')?;
+    let node = NodeId(u64::from_str_radix(hex_id, 16).ok()?);
+    let kept = DiskDir { disk: dir.disk.clone(), path: path.to_owned() };
     Some((node, read_history(&kept, cluster, node)?))
 }
 
 /// Protects the data of the removed member `node` from automatic deletion, because it has turned out to be
 /// diverged.
-pub fn keep_as_diverged(folder: &DiskDir, node: NodeId) -> Result<(), IdentityError> {
-    let kept = kept_in(folder, node)?;
+pub fn keep_as_diverged(dir: &DiskDir, node: NodeId) -> Result<(), IdentityError> {
+    let kept = kept_in(dir, node)?;
     if let Some(own) = identity::load(&kept)? {
+        // Diverged data is not outdated, so `recover` must accept it.
         identity::save(&kept, &Identity { removed: false, ..own })?;
-        let path = subdirectory(folder, DIVERGED_PREFIX, node);
-        folder.disk.rename(&kept.path, &path)?;
+        let path = subdirectory(dir, DIVERGED_PREFIX, node);
+        dir.disk.rename(&kept.path, &path)?;
         tracing::error!(
             %node, kept_in = %path.display(),
             "the data of this removed member contradicts the cluster, and may hold acknowledged writes that the cluster \
              lacks; `balsa status` at a member says how to export it"
         );
     }
-    Ok(folder.disk.sync_dir(&folder.path)?)
+    Ok(dir.disk.sync_dir(&dir.path)?)
 }
 
-fn subdirectory(folder: &DiskDir, prefix: &str, node: NodeId) -> PathBuf {
-    folder.path.join(format!("{prefix}{:016x}", node.0))
+fn subdirectory(dir: &DiskDir, prefix: &str, node: NodeId) -> PathBuf {
+    dir.path.join(format!("{prefix}{:016x}", node.0))
 }
 
 /// Moves the log, the store and any snapshot installation records of `removed` to its set-aside directory,
 /// and saves a copy of its identity there. Idempotent: files moved by an earlier attempt stay where they are.
-pub fn move_data(folder: &DiskDir, removed: &Identity) -> Result<(), IdentityError> {
+pub fn move_data(dir: &DiskDir, removed: &Identity) -> Result<(), IdentityError> {
     assert!(removed.removed, "the data of a member is set aside: {removed:?}");
-    let (disk, kept) = (&folder.disk, kept_in(folder, removed.node)?);
+    let disk = &dir.disk;
+    let kept = kept_in(dir, removed.node)?;
     disk.create_dir_all(&kept.path)?;
+
     // Diverged data is not outdated, so `recover` must accept it.
-    let is_outdated = kept.path == subdirectory(folder, PREFIX, removed.node);
+    let is_outdated = kept.path == subdirectory(dir, PREFIX, removed.node);
     identity::save(&kept, &Identity { removed: is_outdated, ..removed.clone() })?;
-    let records = INSTALLATION_RECORDS
-        .into_iter()
-        .chain([last_flush::FILE, MARK_FILE])
-        .map(|name| folder.path.join(name));
-    for from in [boot::log_folder(folder).path, folder.path.join(STATE)].into_iter().chain(records) {
-        if let (true, Some(file_name)) = (disk.exists(&from)?, from.file_name()) {
+
+    let records =
+        INSTALLATION_RECORDS.into_iter().chain([last_flush::FILE, MARK_FILE]).map(|name| dir.path.join(name));
+    for from in [boot::log_folder(dir).path, dir.path.join(STATE)].into_iter().chain(records) {
+        if disk.exists(&from)?
+            && let Some(file_name) = from.file_name()
+        {
             disk.rename(&from, &kept.path.join(file_name))?;
         }
     }
+
     disk.sync_dir(&kept.path)?;
-    disk.sync_dir(&folder.path)?;
+    disk.sync_dir(&dir.path)?;
     Ok(())
 }
 

@@ -39,6 +39,7 @@ pub fn delete_on_signals() -> io::Result<()> {
         // With a handler, which outlives its listener, a write beyond `ulimit -f` fails instead of killing
         // the process.
         drop(signal(SignalKind::from_raw(Signal::XFSZ.as_raw()))?);
+
         for number in SIGNALS.into_iter().filter(|number| !balsa_sys::ignores(*number)) {
             let mut listener = signal(SignalKind::from_raw(number.as_raw()))?;
             runtime.spawn(async move {
@@ -53,6 +54,8 @@ pub fn delete_on_signals() -> io::Result<()> {
             });
         }
     }
+
+    // The commands are synchronous, so the listeners need a thread of their own.
     thread::Builder::new()
         .name("signals".into())
         .spawn(move || runtime.block_on(std::future::pending::<()>()))

@@ -28,16 +28,16 @@ pub async fn wait_until_abandoned(own: ClusterId, api: Option<&Api>) -> String {
 }
 
 fn sentence(own: ClusterId, mark: &MarkContents, mark_name: &str) -> String {
-    let what = format!(
+    let problem = format!(
         "this data directory belongs to cluster {own}, which was abandoned in a recovery (ConfigMap {mark_name})"
     );
     match mark.cluster {
         Some(other) if !mark.given_up.contains(&other) => format!(
-            "{what}. Cluster {other} has replaced it. If you no longer need this volume's data, delete this \
+            "{problem}. Cluster {other} has replaced it. If you no longer need this volume's data, delete this \
              Pod's PersistentVolumeClaim and the Pod: the new Pod joins that cluster"
         ),
         _ => format!(
-            "{what}, but that recovery has not finished, and no other cluster has replaced it yet. Delete \
+            "{problem}, but that recovery has not finished, and no other cluster has replaced it yet. Delete \
              nothing: run `kubectl balsa recover --yes` again"
         ),
     }

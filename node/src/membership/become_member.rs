@@ -21,7 +21,7 @@ const PEERS_INTERVAL: Duration = Duration::from_secs(60);
 /// Makes this node a cluster member, waiting without a timeout. Meanwhile, serves the control requests in
 /// `calls`.
 pub async fn become_member(
-    folder: &DiskDir,
+    dir: &DiskDir,
     settings: &MembershipSettings,
     calls: &mut mpsc::Receiver<ControlCall>,
     callers: &Callers,
@@ -31,42 +31,49 @@ pub async fn become_member(
         None => MemberError::UnderRepair(command),
         Some(_) => MemberError::UnderRepairOnKubernetes(command),
     };
-    if let Some(command) = repair_work::unfinished_command(folder)? {
+    if let Some(command) = repair_work::unfinished_command(dir)? {
         return Err(under_repair(command));
     }
-    let has_log = Log::exists(&boot::log_folder(folder)).map_err(BootError::from)?;
-    let identity = identity::load(folder)?;
-    if identity.is_none() && !has_log && repair_work::has_temporary_files(folder)? {
+
+    let has_log = Log::exists(&boot::log_folder(dir)).map_err(BootError::from)?;
+    let identity = identity::load(dir)?;
+    if identity.is_none() && !has_log && repair_work::has_temporary_files(dir)? {
         // A restore is still reading its input, or was killed while it did. Bootstrapping would serve an
         // empty cluster in place of the restored data.
         return Err(under_repair("restore"));
     }
+
+    // Remove what finished or abandoned restores have left behind.
     if has_log {
-        repair_work::end_expected_restore(folder)?;
+        repair_work::end_expected_restore(dir)?;
     }
-    repair_work::sweep(folder)?;
-    repair_work::end_initial_restore(folder)?;
+    repair_work::sweep(dir)?;
+    repair_work::end_initial_restore(dir)?;
+
+    // A node with an identity and a log resumes. Any other continues below, without a log.
     let identity = match identity {
-        Some(known) if known.removed => Some(set_aside(folder, &known, random_id())?),
+        Some(known) if known.removed => Some(set_aside(dir, &known, random_id())?),
         None if has_log => return Err(MemberError::IdentityMissing),
         Some(known) if has_log => {
             let member = member_of(&known, settings)?;
             if !known.begun {
                 // The node crashed after creating its log, but before recording the log's creation in its
                 // identity file.
-                identity::save(folder, &Identity { begun: true, ..known })?;
+                identity::save(dir, &Identity { begun: true, ..known })?;
             }
             return Ok(member);
         }
         Some(known) if known.begun => return Err(MemberError::LogMissing),
         known => known,
     };
+
+    // Without a bootstrap wait, the node ignores the peers that try to connect to it.
     let callers = match settings.bootstrap_wait {
         Duration::ZERO => watch::channel(None).1,
         _ => callers.clone(),
     };
     let more_peers = identity.as_ref().map(|own| own.members.clone()).unwrap_or_default();
-    BlankNode { folder, settings, callers, waiting, identity, more_peers }.become_member(calls).await
+    BlankNode { dir, settings, callers, waiting, identity, more_peers }.become_member(calls).await
 }
 
 impl BlankNode<'_> {
@@ -75,6 +82,8 @@ impl BlankNode<'_> {
             self.forget_proposal()?;
             return join(self, url).await;
         }
+
+        // An identity that comes from no bootstrap proposal can only join.
         if self.identity.as_ref().is_some_and(|identity| identity.initial_members.is_empty()) {
             if self.settings.initial_peers.is_empty() && self.more_peers.is_empty() {
                 return Err(MemberError::Settings(
@@ -82,29 +91,34 @@ impl BlankNode<'_> {
                         .to_string(),
                 ));
             }
-            let what = "a peer that is a member of the cluster to join. This data directory was set aside, or \
+            let reason = "a peer that is a member of the cluster to join. This data directory was set aside, or \
                         has joined before, so it does not bootstrap a new one. If no configured peer is a \
                         member, pass a member's URL with --join";
-            return self.join_by_peers(what.to_string(), calls).await;
+            return self.join_by_peers(reason.to_string(), calls).await;
         }
-        if repair_work::is_restore_expected(self.folder)? {
-            let failed = MemberError::RestoreExpected(self.folder.path.join(repair_work::EXPECTED));
+
+        // After a failed restore, a bootstrap would serve an empty cluster in place of the restored data.
+        if repair_work::is_restore_expected(self.dir)? {
+            let failed = MemberError::RestoreExpected(self.dir.path.join(repair_work::EXPECTED));
             if self.settings.initial_peers.len() <= 1 && self.settings.kubernetes.is_none() {
                 return Err(failed);
             }
             return self.join_by_peers(format!("a peer that is a member, because {failed}"), calls).await;
         }
+
         let Some(slot) = self.settings.slot else {
             return Err(MemberError::Settings(
                 "setting slot is missing: it is needed to bootstrap a cluster".to_string(),
             ));
         };
         if !self.settings.initial_peers.contains_key(&slot) {
-            let what = format!("a peer that is a member: slot {slot} is not an initial member, so it joins");
-            return self.join_by_peers(what, calls).await;
+            let reason =
+                format!("a peer that is a member: slot {slot} is not an initial member, so it joins");
+            return self.join_by_peers(reason, calls).await;
         }
+
         let outcome = run_bootstrap(&mut self, slot, calls).await?;
-        repair_work::end_initial_restore(self.folder)?;
+        repair_work::end_initial_restore(self.dir)?;
         match outcome {
             BootstrapOutcome::Started(member) => Ok(member),
             BootstrapOutcome::ClusterExists(running) => {
@@ -112,7 +126,7 @@ impl BlankNode<'_> {
                 self.forget_proposal()?;
                 join(self, running.client_address).await
             }
-            BootstrapOutcome::AlreadyBootstrapped(what) => self.join_by_peers(what, calls).await,
+            BootstrapOutcome::AlreadyBootstrapped(reason) => self.join_by_peers(reason, calls).await,
         }
     }
 
@@ -120,10 +134,10 @@ impl BlankNode<'_> {
     /// cluster.
     async fn join_by_peers(
         mut self,
-        what: String,
+        reason: String,
         calls: &mut mpsc::Receiver<ControlCall>,
     ) -> Result<Member, MemberError> {
-        self.waiting.wait_for(what);
+        self.waiting.wait_for(reason);
         let running = loop {
             if let (Some(api), Some(slot)) = (&self.settings.kubernetes, self.settings.slot)
                 && let Some(peers) = api.peers(&self.settings.peer_address, slot).await
@@ -138,6 +152,7 @@ impl BlankNode<'_> {
                 () = tokio::time::sleep(PEERS_INTERVAL) => {}
             }
         };
+
         self.forget_proposal()?;
         join(self, running.client_address).await
     }

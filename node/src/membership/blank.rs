@@ -12,7 +12,7 @@ use balsa_raft::ready::SnapshotMeta;
 
 /// A node that has no Raft log yet, and so must bootstrap or join a cluster.
 pub(super) struct BlankNode<'a> {
-    pub(super) folder: &'a DiskDir,
+    pub(super) dir: &'a DiskDir,
     pub(super) settings: &'a MembershipSettings,
     pub(super) callers: Callers,
     pub(super) waiting: &'a WaitReason,
@@ -37,19 +37,20 @@ impl BlankNode<'_> {
     /// `slot`.
     pub(super) fn peers_except(&self, slot: Option<u32>) -> Vec<(u32, String)> {
         let initial_members = &self.settings.initial_peers;
-        let former = Addresses::former(self.folder);
+        let former = Addresses::former(self.dir);
+        let configured = initial_members.iter().map(|(peer, address)| (*peer, address.clone()));
+        // The settings take precedence for a slot, and an address from before a relocation may lead to the
+        // original.
         let others = self
             .more_peers
             .iter()
             .filter(|(peer, address)| !initial_members.contains_key(peer) && !former.contains(address));
-        let peers =
-            initial_members.iter().map(|(peer, address)| (*peer, address.clone())).chain(others.cloned());
-        peers.filter(|(peer, _)| Some(*peer) != slot).collect()
+        configured.chain(others.cloned()).filter(|(peer, _)| Some(*peer) != slot).collect()
     }
 
     /// Saves `identity` durably and makes it the node's current identity.
     pub(super) fn record(&mut self, identity: Identity) -> Result<(), IdentityError> {
-        identity::save(self.folder, &identity)?;
+        identity::save(self.dir, &identity)?;
         self.identity = Some(identity);
         Ok(())
     }
@@ -58,7 +59,7 @@ impl BlankNode<'_> {
     /// node has no log, so it has never voted under that identity.
     pub(super) fn forget_proposal(&mut self) -> Result<(), IdentityError> {
         if self.identity.take_if(|identity| !identity.initial_members.is_empty()).is_some() {
-            identity::discard(self.folder)?;
+            identity::discard(self.dir)?;
         }
         Ok(())
     }
@@ -67,20 +68,20 @@ impl BlankNode<'_> {
     /// with the cluster's initial entries; otherwise it is empty.
     pub(super) fn begin(&self, identity: &Identity, first: Option<&InitialState>) -> Result<(), MemberError> {
         let cluster = identity.cluster.map_or(0, |cluster| cluster.0);
-        let names = LogIdentity { cluster, node: identity.node.0 };
+        let log_identity = LogIdentity { cluster, node: identity.node.0 };
         let entries = first
             .map(|first| bootstrap::first_entries(first, self.settings.tls.is_some()))
             .unwrap_or_default();
-        boot::create(self.folder, self.settings.log.clone(), names, entries)?;
-        identity::save(self.folder, &Identity { begun: true, ..identity.clone() })?;
+        boot::create(self.dir, self.settings.log.clone(), log_identity, entries)?;
+        identity::save(self.dir, &Identity { begun: true, ..identity.clone() })?;
         Ok(())
     }
 
     /// Creates the Raft log after the restored state at `start`, after which the node may vote as `identity`.
     pub(super) fn begin_after(&self, identity: &Identity, start: &SnapshotMeta) -> Result<(), MemberError> {
-        let names =
+        let log_identity =
             LogIdentity { cluster: identity.cluster.map_or(0, |cluster| cluster.0), node: identity.node.0 };
-        boot::create_after(self.folder, self.settings.log.clone(), names, start)?;
-        Ok(identity::save(self.folder, &Identity { begun: true, ..identity.clone() })?)
+        boot::create_after(self.dir, self.settings.log.clone(), log_identity, start)?;
+        Ok(identity::save(self.dir, &Identity { begun: true, ..identity.clone() })?)
     }
 }

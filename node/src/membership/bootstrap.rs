@@ -92,6 +92,7 @@ impl RestoreIntent {
                  and restore_cluster"
             ));
         }
+
         (self.expects_data && !proposed.expects_data).then(|| format!("slot {slot} expects to restore {own}, but the lowest slot may start empty; give all nodes the same \
                  restore_allow_empty, or copy the backups to the lowest slot's directory"))
     }
@@ -147,9 +148,9 @@ pub struct ControlAction {
     pub begin: bool,
 }
 
-/// Returns the cluster's initial state if `question` is a `Begin` request that includes the client addresses.
-pub fn initial_state(identity: &Identity, question: &ControlRequest) -> Option<InitialState> {
-    match question {
+/// Returns the cluster's initial state if `request` is a `Begin` request that includes the client addresses.
+pub fn initial_state(identity: &Identity, request: &ControlRequest) -> Option<InitialState> {
+    match request {
         ControlRequest::Begin { clients, closed, .. } if !clients.is_empty() => Some(InitialState {
             membership: first_membership(&identity.initial_members, clients),
             closed: *closed,
@@ -172,20 +173,22 @@ pub struct LocalState<'a> {
 }
 
 /// Creates a bootstrap proposal for a cluster of `peers`, and returns it in the form of the proposing node's
-/// identity. `mint` must generate nonzero cluster and node IDs.
-pub fn propose(slot: u32, peers: &BTreeMap<u32, String>, mut mint: impl FnMut() -> u64) -> Identity {
-    let cluster = ClusterId(mint());
+/// identity. `new_id` must generate nonzero cluster and node IDs.
+pub fn propose(slot: u32, peers: &BTreeMap<u32, String>, mut new_id: impl FnMut() -> u64) -> Identity {
+    let cluster = ClusterId(new_id());
     let initial_member = |(slot, address): (&u32, &String)| InitialMember {
         slot: *slot,
-        node: mint(),
+        node: new_id(),
         peer_address: address.clone(),
     };
     let initial_members: Vec<InitialMember> = peers.iter().map(initial_member).collect();
+
     let own = initial_members
         .iter()
         .find(|initial_member| initial_member.slot == slot)
         .map_or(0, |initial_member| initial_member.node);
     assert!(own != 0, "slot {slot} proposes a cluster that does not include it: {initial_members:?}");
+
     Identity {
         cluster: Some(cluster),
         node: NodeId(own),
@@ -206,94 +209,113 @@ pub fn propose_again(
     recorded: Identity,
     slot: u32,
     peers: &BTreeMap<u32, String>,
-    mint: impl FnMut() -> u64,
+    new_id: impl FnMut() -> u64,
 ) -> Identity {
-    if !recorded.proposer
-        || !recorded.initial_members.iter().map(|initial_member| &initial_member.slot).eq(peers.keys())
-    {
-        return propose(slot, peers, mint);
+    let recorded_slots = recorded.initial_members.iter().map(|initial_member| &initial_member.slot);
+    if !recorded.proposer || !recorded_slots.eq(peers.keys()) {
+        return propose(slot, peers, new_id);
     }
+
     let initial_members = recorded.initial_members.into_iter().zip(peers.values());
     let initial_members = initial_members
         .map(|(initial_member, address)| InitialMember { peer_address: address.clone(), ..initial_member });
     Identity { initial_members: initial_members.collect(), ..recorded }
 }
 
-/// Decides how a node in the state `asked` responds to a control request.
-pub fn respond(asked: &LocalState<'_>, question: &ControlRequest) -> ControlAction {
-    let only = |reply| ControlAction { reply, record: None, begin: false };
-    if asked.identity.is_some_and(|identity| identity.removed) {
-        let why = "this node was removed from its cluster: ask another".to_string();
-        return only(ControlResponse::Rejected { why });
+/// Decides how a node in the state `local` responds to a control request.
+pub fn respond(local: &LocalState<'_>, request: &ControlRequest) -> ControlAction {
+    if local.identity.is_some_and(|identity| identity.removed) {
+        return reject("this node was removed from its cluster: ask another".to_string());
     }
-    if let (Some(identity), true) = (asked.identity, asked.has_log) {
-        let cluster = identity.cluster.map_or(0, |cluster| cluster.0);
-        let same = match question {
-            ControlRequest::Hello => false,
-            ControlRequest::Propose { cluster: proposed, .. }
-            | ControlRequest::Begin { cluster: proposed, .. } => *proposed == cluster,
-        };
-        return only(if same {
-            ControlResponse::Begun
-        } else {
-            ControlResponse::Member { cluster, client_address: asked.client_address.to_string() }
-        });
+    if let Some(identity) = local.identity
+        && local.has_log
+    {
+        return reply_only(respond_with_log(identity, local.client_address, request));
     }
-    match question {
-        ControlRequest::Hello => only(ControlResponse::NoMember),
+
+    match request {
+        ControlRequest::Hello => reply_only(ControlResponse::NoMember),
         ControlRequest::Propose { cluster, initial_members, slot, .. } => {
-            let agreed = ControlResponse::Agreed { client_address: asked.client_address.to_string() };
-            if *slot != asked.slot {
-                let why = format!(
-                    "slot {slot} was asked, but this node is slot {}: check its settings",
-                    asked.slot
-                );
-                return only(ControlResponse::Rejected { why });
-            }
-            if let Some(identity) = asked.identity {
-                if identity.proposer {
-                    let why =
-                        "this node is itself proposing a bootstrap, but only the lowest slot may".to_string();
-                    return only(ControlResponse::Rejected { why });
-                }
-                if identity.initial_members.is_empty() {
-                    let why = "this node is about to join a cluster".to_string();
-                    return only(ControlResponse::Rejected { why });
-                }
-                if identity.cluster == Some(ClusterId(*cluster))
-                    && identity.initial_members == *initial_members
-                {
-                    return only(agreed);
-                }
-            }
-            let Some(own) = initial_members.iter().find(|initial_member| initial_member.slot == asked.slot)
-            else {
-                let why = format!("slot {} is not an initial member", asked.slot);
-                return only(ControlResponse::Rejected { why });
-            };
-            let record = Identity {
-                cluster: Some(ClusterId(*cluster)),
-                node: NodeId(own.node),
-                slot: Some(asked.slot),
-                initial_members: initial_members.clone(),
-                proposer: false,
-                bootstrapped: false,
-                begun: false,
-                removed: false,
-                members: Vec::new(),
-            };
-            ControlAction { reply: agreed, record: Some(record), begin: false }
+            respond_to_proposal(local, ClusterId(*cluster), initial_members, *slot)
         }
-        ControlRequest::Begin { cluster, .. } => match asked.identity {
+        ControlRequest::Begin { cluster, .. } => match local.identity {
             Some(identity) if identity.cluster == Some(ClusterId(*cluster)) => {
                 let record = Identity { bootstrapped: true, ..identity.clone() };
                 ControlAction { reply: ControlResponse::Begun, record: Some(record), begin: true }
             }
-            _ => only(ControlResponse::Rejected {
-                why: "this node has not agreed to that cluster".to_string(),
-            }),
+            _ => reject("this node has not agreed to that cluster".to_string()),
         },
     }
+}
+
+/// Returns the response of a node that has a log. It may have voted, so it never agrees to another cluster.
+fn respond_with_log(identity: &Identity, client_address: &str, request: &ControlRequest) -> ControlResponse {
+    let cluster = identity.cluster.map_or(0, |cluster| cluster.0);
+    let is_about_own_cluster = match request {
+        ControlRequest::Hello => false,
+        ControlRequest::Propose { cluster: proposed, .. }
+        | ControlRequest::Begin { cluster: proposed, .. } => *proposed == cluster,
+    };
+    if is_about_own_cluster {
+        ControlResponse::Begun
+    } else {
+        ControlResponse::Member { cluster, client_address: client_address.to_string() }
+    }
+}
+
+/// Decides whether a node without a log agrees to a proposal that expects it in `slot`.
+fn respond_to_proposal(
+    local: &LocalState<'_>,
+    cluster: ClusterId,
+    initial_members: &[InitialMember],
+    slot: u32,
+) -> ControlAction {
+    if slot != local.slot {
+        return reject(format!(
+            "slot {slot} was asked, but this node is slot {}: check its settings",
+            local.slot
+        ));
+    }
+
+    let agreed = ControlResponse::Agreed { client_address: local.client_address.to_string() };
+    if let Some(identity) = local.identity {
+        if identity.proposer {
+            return reject(
+                "this node is itself proposing a bootstrap, but only the lowest slot may".to_string(),
+            );
+        }
+        if identity.initial_members.is_empty() {
+            return reject("this node is about to join a cluster".to_string());
+        }
+        // The proposer repeats its request, and this node has recorded it already.
+        if identity.cluster == Some(cluster) && identity.initial_members == initial_members {
+            return reply_only(agreed);
+        }
+    }
+
+    let Some(own) = initial_members.iter().find(|initial_member| initial_member.slot == slot) else {
+        return reject(format!("slot {slot} is not an initial member"));
+    };
+    let record = Identity {
+        cluster: Some(cluster),
+        node: NodeId(own.node),
+        slot: Some(slot),
+        initial_members: initial_members.to_vec(),
+        proposer: false,
+        bootstrapped: false,
+        begun: false,
+        removed: false,
+        members: Vec::new(),
+    };
+    ControlAction { reply: agreed, record: Some(record), begin: false }
+}
+
+fn reply_only(reply: ControlResponse) -> ControlAction {
+    ControlAction { reply, record: None, begin: false }
+}
+
+fn reject(why: String) -> ControlAction {
+    reply_only(ControlResponse::Rejected { why })
 }
 
 /// The action that a node without a log takes when it discovers a running cluster.
@@ -324,18 +346,26 @@ pub fn on_existing_cluster(identity: Option<&Identity>, cluster: ClusterId) -> E
 /// tell from its applied index whether it knows the initial access rules.
 pub fn first_entries(first: &InitialState, has_key: bool) -> Vec<Entry> {
     let membership = Raft::bootstrap_entry(&first.membership);
-    let entry = |operation| command::encode(&Command::of(operation));
-    let nothing =
-        || [0; 2].map(|_| entry(Operation::SetFeatureLevel(SetFeatureLevel { level: FIRST_LEVEL })));
-    let more = has_key.then(|| if first.closed { enabling_authentication() } else { nothing() });
-    let more = more.into_iter().flatten().zip(1..).map(|(data, behind)| Entry {
-        index: Index(membership.index.0 + behind),
-        term: membership.term,
-        kind: EntryKind::Command,
-        data,
-    });
-    let entries: Vec<Entry> = [membership.clone()].into_iter().chain(more).collect();
-    assert!(!has_key || entries.len() as u64 == FIRST_ENTRIES, "listeners wait for {FIRST_ENTRIES} entries");
+    if !has_key {
+        return vec![membership];
+    }
+
+    let commands = if first.closed {
+        enabling_authentication()
+    } else {
+        // Every cluster has the first feature level, so this command changes nothing.
+        let no_op = || {
+            command::encode(&Command::of(Operation::SetFeatureLevel(SetFeatureLevel { level: FIRST_LEVEL })))
+        };
+        [no_op(), no_op()]
+    };
+
+    let mut entries = vec![membership.clone()];
+    for (data, offset) in commands.into_iter().zip(1..) {
+        let index = Index(membership.index.0 + offset);
+        entries.push(Entry { index, term: membership.term, kind: EntryKind::Command, data });
+    }
+    assert!(entries.len() as u64 == FIRST_ENTRIES, "listeners wait for {FIRST_ENTRIES} entries");
     entries
 }
 
@@ -376,6 +406,7 @@ pub(super) fn membership_with_ancestors(
             promote: false,
         });
     }
+
     let voters = initial_members.iter().map(|initial_member| NodeId(initial_member.node)).collect();
     Membership { voters, context: directory.to_context(), ..Membership::default() }
 }

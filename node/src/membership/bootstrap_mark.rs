@@ -24,7 +24,7 @@ impl BootstrapMark<'_> {
     /// wait for instead of bootstrapping.
     pub(super) async fn names_another(&self, own: Option<ClusterId>) -> Option<String> {
         let mark = self.read().await;
-        self.another(&mark, own)
+        self.describe_other_cluster(&mark, own)
     }
 
     /// Writes `cluster` to the bootstrap marker. Call this after all initial members have agreed and before
@@ -36,8 +36,9 @@ impl BootstrapMark<'_> {
             if mark.cluster.is_some() {
                 // If the bootstrap marker already names this cluster, an earlier write of the marker
                 // succeeded but its response was lost.
-                return self.another(&mark, Some(cluster));
+                return self.describe_other_cluster(&mark, Some(cluster));
             }
+
             match self.api.write_mark(&mark, cluster).await {
                 Ok(PatchOutcome::Done) => return None,
                 Ok(PatchOutcome::Conflict) => {}
@@ -49,7 +50,7 @@ impl BootstrapMark<'_> {
         }
     }
 
-    fn another(&self, mark: &MarkContents, own: Option<ClusterId>) -> Option<String> {
+    fn describe_other_cluster(&self, mark: &MarkContents, own: Option<ClusterId>) -> Option<String> {
         let cluster = mark.cluster.filter(|cluster| own != Some(*cluster))?;
         Some(format!(
             "a member of cluster {cluster}, which was bootstrapped here (ConfigMap {}). This node has no data, \

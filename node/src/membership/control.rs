@@ -39,16 +39,16 @@ pub(super) enum PeerError {
 
 /// Queries whether a peer is a cluster member.
 pub(super) async fn hello(address: &str, tls: Option<&PeerTls>) -> Result<ControlResponse, PeerError> {
-    ask(address, tls, &ControlRequest::Hello).await
+    send_request(address, tls, &ControlRequest::Hello).await
 }
 
 /// Sends one control request to a peer, without retrying.
-pub(super) async fn ask(
+pub(super) async fn send_request(
     address: &str,
     tls: Option<&PeerTls>,
-    question: &ControlRequest,
+    request: &ControlRequest,
 ) -> Result<ControlResponse, PeerError> {
-    let response = call_control(address, tls, encode(question), CONTROL_TIMEOUT).await?;
+    let response = call_control(address, tls, encode(request), CONTROL_TIMEOUT).await?;
     Ok(serde_json::from_slice(&response)?)
 }
 
@@ -66,22 +66,24 @@ pub(super) async fn find_member(
 ) -> RunningCluster {
     let mut ticks = tokio::time::interval_at(Instant::now() + FIND_INTERVAL, FIND_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut told = false;
+    let mut has_warned = false;
+
     loop {
         let is_due = tokio::select! {
             Ok(()) = callers.changed(), if callers_first => false,
             _ = ticks.tick() => true,
         };
         let caller = callers.borrow_and_update().clone();
-        let peers = peers.iter().map(|(_, address)| address).filter(|_| is_due);
-        for address in peers.chain(&caller) {
+        let due_peers = peers.iter().map(|(_, address)| address).filter(|_| is_due);
+
+        for address in due_peers.chain(&caller) {
             match hello(address, tls.as_ref()).await {
                 Ok(ControlResponse::Member { cluster, client_address })
                     if wanted.is_none_or(|wanted| wanted.0 == cluster) =>
                 {
                     return RunningCluster { cluster: ClusterId(cluster), client_address };
                 }
-                Ok(ControlResponse::Member { cluster, .. }) if !std::mem::replace(&mut told, true) => {
+                Ok(ControlResponse::Member { cluster, .. }) if !std::mem::replace(&mut has_warned, true) => {
                     tracing::warn!(
                         address, cluster = %ClusterId(cluster), wanted = wanted.map(tracing::field::display),
                         "found a member of a different cluster than the one that removed this node. To join it, \
@@ -99,8 +101,8 @@ pub(super) async fn find_member(
 /// Rejects bootstrap proposals while this node is joining a cluster. Returns only when the process is
 /// stopping.
 pub(super) async fn reject_bootstrap(calls: &mut mpsc::Receiver<ControlCall>) {
-    while let Some((question, reply_to)) = calls.recv().await {
-        let reply = match serde_json::from_slice::<ControlRequest>(&question) {
+    while let Some((request, reply_to)) = calls.recv().await {
+        let reply = match serde_json::from_slice::<ControlRequest>(&request) {
             Ok(ControlRequest::Hello) => ControlResponse::NoMember,
             _ => ControlResponse::Rejected {
                 why: "this node is about to join a cluster, so it does not take part in bootstrap"

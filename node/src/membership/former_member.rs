@@ -82,7 +82,7 @@ pub(crate) struct FormerMemberAction {
 /// Handles a control request as the member `own`. Returns `None` unless it comes from a former member of this
 /// cluster.
 pub(crate) fn respond_to_former_member(
-    folder: &DiskDir,
+    dir: &DiskDir,
     own: &Identity,
     status: &Status,
     inbound: &Inbound,
@@ -90,12 +90,14 @@ pub(crate) fn respond_to_former_member(
 ) -> Option<FormerMemberAction> {
     let Request::FormerMember { cluster: wanted, node, diverged } = serde_json::from_slice(request).ok()?;
     let cluster = own.cluster.filter(|cluster| !own.removed && wanted.is_none_or(|id| id == cluster.0))?;
+
     let response = Response {
         cluster: cluster.0,
         node: own.node.0,
-        history: set_aside::read_history(folder, cluster, own.node).unwrap_or_default().encode_to_vec(),
+        history: set_aside::read_history(dir, cluster, own.node).unwrap_or_default().encode_to_vec(),
         has_removed_sender: inbound.was_removed(NodeId(node)),
-        works_without_sender: status.leader.is_some() && status.members.iter().all(|it| it.id.0 != node),
+        works_without_sender: status.leader.is_some()
+            && status.members.iter().all(|member| member.id.0 != node),
     };
     Some(FormerMemberAction {
         response: encode(&response),
@@ -105,28 +107,30 @@ pub(crate) fn respond_to_former_member(
 
 /// Resolves with the ID of a member that shows that this leaderless node is no longer one. Raft's connections
 /// do not tell a node whose peers have all moved, or that joined during a time which they have forgotten.
-pub async fn wait_until_excluded(folder: &DiskDir, settings: &MembershipSettings, handle: &Handle) -> NodeId {
+pub async fn wait_until_excluded(dir: &DiskDir, settings: &MembershipSettings, handle: &Handle) -> NodeId {
     loop {
         sleep(INTERVAL).await;
         let status = handle.status();
         if status.leader.is_some() {
             continue;
         }
-        let Ok(Some(own @ Identity { cluster: Some(cluster), removed: false, .. })) = identity::load(folder)
+        let Ok(Some(own @ Identity { cluster: Some(cluster), removed: false, .. })) = identity::load(dir)
         else {
             continue;
         };
+
         let members = status.members.iter().map(|member| member.peer_address.clone());
-        let responses = exchange(folder, &own, settings, members.collect()).await;
+        let responses = exchange(dir, &own, settings, members.collect()).await;
         if let Some(response) = responses.iter().find(|response| response.has_removed_sender) {
             return NodeId(response.node);
         }
+
         // Without a majority of its voters, this node's side of a fork can never have a leader again.
-        let history = set_aside::read_history(folder, cluster, own.node).unwrap_or_default();
+        let history = set_aside::read_history(dir, cluster, own.node).unwrap_or_default();
         let voters = status.members.iter().filter(|member| member.voter).map(|member| member.id);
         let has_left = |voter: &NodeId| {
-            let mut own = responses.iter().filter(|response| response.node == voter.0);
-            own.any(|response| response.works_without_sender && response.contradicts(&history))
+            let mut of_voter = responses.iter().filter(|response| response.node == voter.0);
+            of_voter.any(|response| response.works_without_sender && response.contradicts(&history))
         };
         let left: Vec<NodeId> = voters.clone().filter(has_left).collect();
         if left.len() >= majority_size(voters.count().max(1)) {
@@ -141,20 +145,20 @@ pub async fn wait_until_excluded(folder: &DiskDir, settings: &MembershipSettings
 /// The caller must not poll this future while the data is being set aside, or before
 /// `check_relocation` has recorded the addresses that a member must not dial.
 pub async fn check_set_aside_data(
-    folder: &DiskDir,
+    dir: &DiskDir,
     settings: &MembershipSettings,
     handle: &Handle,
     found_diverged: &Notify,
 ) -> Infallible {
     loop {
         sleep(INTERVAL).await;
-        let Ok(Some(own)) = identity::load(folder) else { continue };
+        let Ok(Some(own)) = identity::load(dir) else { continue };
         match own.cluster {
             Some(cluster) if own.begun => {
-                compare_as_member(folder, cluster, &own, settings, handle, found_diverged).await;
+                compare_as_member(dir, cluster, &own, settings, handle, found_diverged).await;
                 return std::future::pending().await;
             }
-            _ => compare_before_join(folder, &own, settings, found_diverged).await,
+            _ => compare_before_join(dir, &own, settings, found_diverged).await,
         }
     }
 }
@@ -162,22 +166,22 @@ pub async fn check_set_aside_data(
 /// Runs one exchange for a node that waits to join. The exchange also reports any diverged data to the
 /// members, because this node cannot raise a notice yet.
 async fn compare_before_join(
-    folder: &DiskDir,
+    dir: &DiskDir,
     own: &Identity,
     settings: &MembershipSettings,
     found_diverged: &Notify,
 ) {
-    let kept = set_aside::list_identities(folder);
+    let kept = set_aside::list_identities(dir);
     if kept.is_empty() {
         return;
     }
 
     let peers = kept.iter().flat_map(peer_addresses).collect();
-    for response in exchange(folder, own, settings, peers).await {
-        if let Some((node, old)) = set_aside::find_removed(folder, ClusterId(response.cluster))
+    for response in exchange(dir, own, settings, peers).await {
+        if let Some((node, old)) = set_aside::find_removed(dir, ClusterId(response.cluster))
             && response.contradicts(&old)
         {
-            keep_as_diverged(folder, node, found_diverged);
+            keep_as_diverged(dir, node, found_diverged);
         }
     }
 }
@@ -188,7 +192,7 @@ async fn compare_before_join(
 /// One consistent history is not enough. A member that lags may not have reached the fork yet, and one that
 /// has installed a snapshot may have a gap there.
 async fn compare_as_member(
-    folder: &DiskDir,
+    dir: &DiskDir,
     cluster: ClusterId,
     own: &Identity,
     settings: &MembershipSettings,
@@ -200,7 +204,7 @@ async fn compare_as_member(
     let mut histories = BTreeMap::new();
     let mut interval = INTERVAL;
 
-    while let Some((node, old)) = set_aside::find_removed(folder, cluster) {
+    while let Some((node, old)) = set_aside::find_removed(dir, cluster) {
         let status = handle.status();
         if status.phase == Phase::Removed {
             // The node no longer learns the membership. It compares the data again when it rejoins.
@@ -216,18 +220,18 @@ async fn compare_as_member(
         };
         let is_conclusive = is_listed && peers.is_empty();
 
-        for response in call_peers(folder, settings, &peers, &request).await {
+        for response in call_peers(dir, settings, &peers, &request).await {
             if let Some(history) = response.decode_history() {
                 histories.insert(NodeId(response.node), history);
             }
         }
         // This node's new log counts too. It may be the only evidence if the node must not dial the others.
-        if let Some(history) = set_aside::read_history(folder, cluster, own.node) {
+        if let Some(history) = set_aside::read_history(dir, cluster, own.node) {
             histories.insert(own.node, history);
         }
 
         if histories.values().any(|history| history.contradicts(&old)) {
-            keep_as_diverged(folder, node, found_diverged);
+            keep_as_diverged(dir, node, found_diverged);
         } else if is_conclusive {
             return;
         }
@@ -251,8 +255,8 @@ fn undecided_peers(
 }
 
 /// Marks the data of the removed member `node` as diverged. After a failure, the next comparison tries again.
-fn keep_as_diverged(folder: &DiskDir, node: NodeId, found_diverged: &Notify) {
-    if let Err(error) = set_aside::keep_as_diverged(folder, node) {
+fn keep_as_diverged(dir: &DiskDir, node: NodeId, found_diverged: &Notify) {
+    if let Err(error) = set_aside::keep_as_diverged(dir, node) {
         tracing::error!(%error, %node, "cannot mark the data of a removed member as diverged");
     }
     // The directory may have been renamed even if a later step has failed.
@@ -260,12 +264,12 @@ fn keep_as_diverged(folder: &DiskDir, node: NodeId, found_diverged: &Notify) {
 }
 
 /// Resolves if a member contradicts the data of this node, which was removed while it was running.
-pub async fn wait_until_contradicted(folder: &DiskDir, settings: &MembershipSettings) {
+pub async fn wait_until_contradicted(dir: &DiskDir, settings: &MembershipSettings) {
     loop {
         sleep(INTERVAL).await;
-        let Ok(Some(own)) = identity::load(folder) else { continue };
-        for response in exchange(folder, &own, settings, BTreeSet::new()).await {
-            let history = set_aside::read_history(folder, ClusterId(response.cluster), own.node);
+        let Ok(Some(own)) = identity::load(dir) else { continue };
+        for response in exchange(dir, &own, settings, BTreeSet::new()).await {
+            let history = set_aside::read_history(dir, ClusterId(response.cluster), own.node);
             if history.is_some_and(|history| response.contradicts(&history)) {
                 return;
             }
@@ -285,12 +289,12 @@ pub async fn is_running_at(address: &str, member: &Member, settings: &Membership
 /// Reports any diverged data to `peers` and all other known peers, and returns the responses of those that
 /// are members.
 async fn exchange(
-    folder: &DiskDir,
+    dir: &DiskDir,
     own: &Identity,
     settings: &MembershipSettings,
     mut peers: BTreeSet<String>,
 ) -> Vec<Response> {
-    let diverged = set_aside::find_diverged(folder).ok().flatten().map(|path| {
+    let diverged = set_aside::find_diverged(dir).ok().flatten().map(|path| {
         let path = std::path::absolute(&path).unwrap_or(path);
         DivergedData { peer_address: &settings.peer_address, path: &path.to_string_lossy() }.to_string()
     });
@@ -303,19 +307,19 @@ async fn exchange(
         peers.extend(listed);
     }
     peers.extend(settings.initial_peers.values().cloned());
-    call_peers(folder, settings, &peers, &request).await
+    call_peers(dir, settings, &peers, &request).await
 }
 
 /// Sends `request` to `peers`, and returns the responses of those that are members. Skips this node's own
 /// address, and those from before a relocation that the settings do not name, because they may lead to the
 /// original of a copy.
 async fn call_peers(
-    folder: &DiskDir,
+    dir: &DiskDir,
     settings: &MembershipSettings,
     peers: &BTreeSet<String>,
     request: &Request,
 ) -> Vec<Response> {
-    let mut excluded = Addresses::former(folder);
+    let mut excluded = Addresses::former(dir);
     for configured in settings.initial_peers.values() {
         excluded.remove(configured);
     }

@@ -24,17 +24,19 @@ pub(super) async fn run(
     blank: &BlankNode<'_>,
     source: &Arc<dyn InitialRestore>,
 ) -> Result<Option<RestoredState>, RunningCluster> {
-    let what = format!("a backup to restore from {}", source.location());
-    blank.waiting.wait_for(what.clone());
+    let reason = format!("a backup to restore from {}", source.location());
+    blank.waiting.wait_for(reason.clone());
     loop {
-        let (source, waiting) = (Arc::clone(source), blank.waiting.clone());
+        let source = Arc::clone(source);
+        let waiting = blank.waiting.clone();
         let started = Instant::now();
         // An attempt is never cancelled, because its thread would keep writing to the data directory.
         let attempt = tokio::task::spawn_blocking(move || source.restore(&waiting)).await;
         match attempt.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(restored) => return Ok(restored),
-            Err(why) => blank.waiting.wait_for(format!("{what} ({why})")),
+            Err(why) => blank.waiting.wait_for(format!("{reason} ({why})")),
         }
+
         tokio::select! {
             // Waiting as long as the attempt took keeps a large, unusable backup from being downloaded
             // continuously.

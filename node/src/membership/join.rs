@@ -33,15 +33,54 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
         Some(recorded) => recorded,
         None => {
             let own = Identity::without_bootstrap(None, NodeId(random_id()), blank.settings.slot);
-            identity::save(blank.folder, &own)?;
+            identity::save(blank.dir, &own)?;
             own
         }
     };
     // If the saved identity has no member slot, use the one from the settings, which may have been configured
     // since.
     own.slot = own.slot.or(blank.settings.slot);
-    let MembershipSettings { peer_address, client_address, .. } = blank.settings;
-    if is_unreachable_from(&url, peer_address) || is_unreachable_from(&url, client_address) {
+    warn_if_unreachable(&url, blank.settings);
+
+    let mut attempts = 0;
+    let mut rejections = 0;
+    let mut mistake: Option<JoinError> = None;
+    loop {
+        blank.waiting.wait_for(match mistake.take() {
+            Some(mistake) => format!("a correct setting: {mistake}"),
+            None => format!("{url} to add this node"),
+        });
+        let error = match request_admission(&url, &own, blank.settings).await {
+            Ok(admission) => return begin_as_member(&blank, own, admission, &url),
+            Err(error) => error,
+        };
+
+        tracing::warn!(url, error = error.to_string(), "not added to the cluster yet");
+        attempts += 1;
+        let is_rejected = matches!(error, JoinError::Status { status: StatusCode::CONFLICT, .. });
+        rejections = if is_rejected { rejections + 1 } else { 0 };
+        mistake = matches!(error, JoinError::PeerPort(_) | JoinError::NeedsKey(_)).then_some(error);
+
+        if rejections == REJECTIONS_PER_ID && !own.begun {
+            // The cluster may have added and removed this node ID before the node could start, and then
+            // rejects the ID forever. The node has never voted under the ID, so it is safe to replace.
+            own.node = NodeId(random_id());
+            identity::save(blank.dir, &own)?;
+            tracing::info!(node = %own.node, "retrying the join under a new identity");
+            rejections = 0;
+        }
+
+        tokio::time::sleep(ATTEMPT_INTERVAL).await;
+        if attempts % ATTEMPTS_PER_MEMBER == 0 {
+            url = next_member_url(&blank, &own, attempts / ATTEMPTS_PER_MEMBER).await;
+        }
+    }
+}
+
+/// Warns if this node advertises a loopback address to a cluster on another machine.
+fn warn_if_unreachable(url: &str, settings: &MembershipSettings) {
+    let MembershipSettings { peer_address, client_address, .. } = settings;
+    if is_unreachable_from(url, peer_address) || is_unreachable_from(url, client_address) {
         tracing::warn!(
             url,
             peer_address,
@@ -50,58 +89,39 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
              --peer-listen, or --advertise and --peer-advertise, to this machine's address"
         );
     }
-    let (mut attempts, mut rejections) = (0, 0);
-    let mut mistake: Option<JoinError> = None;
-    loop {
-        blank.waiting.wait_for(match mistake.take() {
-            Some(mistake) => format!("a correct setting: {mistake}"),
-            None => format!("{url} to add this node"),
-        });
-        let asked = ask(&url, &own, blank.settings).await;
-        attempts += 1;
-        let is_rejected = matches!(asked, Err(JoinError::Status { status: StatusCode::CONFLICT, .. }));
-        rejections = if is_rejected { rejections + 1 } else { 0 };
-        match asked {
-            Ok(Admission { member, others, former_addresses }) => {
-                if let Some(wanted) = own.cluster.filter(|wanted| *wanted != member.cluster) {
-                    // A removed node may only rejoin its old cluster, so it must not start in a different
-                    // cluster, even one that has added it.
-                    return Err(MemberError::Settings(format!(
-                        "this node was removed from cluster {wanted} and must join that one again, but {url} \
-                         belongs to cluster {}: give the right address, or use an empty data directory",
-                        member.cluster
-                    )));
-                }
-                own.cluster = Some(member.cluster);
-                own.slot = Some(member.slot);
-                own.members = others;
-                if !former_addresses.is_empty() {
-                    let former = former_addresses.into_iter().collect();
-                    Addresses::record_blocked(blank.folder, former).map_err(MemberError::Addresses)?;
-                }
-                identity::save(blank.folder, &own)?;
-                blank.begin(&own, None)?;
-                tracing::info!(cluster = %member.cluster, node = %member.node, slot = member.slot, "joined the cluster");
-                return Ok(member);
-            }
-            Err(error) => {
-                tracing::warn!(url, error = error.to_string(), "not added to the cluster yet");
-                mistake = matches!(error, JoinError::PeerPort(_) | JoinError::NeedsKey(_)).then_some(error);
-            }
-        }
-        if rejections == REJECTIONS_PER_ID && !own.begun {
-            // The cluster may have added and removed this node ID before the node could start, and then
-            // rejects the ID forever. The node has never voted under the ID, so it is safe to replace.
-            own.node = NodeId(random_id());
-            identity::save(blank.folder, &own)?;
-            tracing::info!(node = %own.node, "retrying the join under a new identity");
-            rejections = 0;
-        }
-        tokio::time::sleep(ATTEMPT_INTERVAL).await;
-        if attempts % ATTEMPTS_PER_MEMBER == 0 {
-            url = next_member_url(&blank, &own, attempts / ATTEMPTS_PER_MEMBER).await;
-        }
+}
+
+/// Records the admission that the member at `url` has granted, and creates the log.
+fn begin_as_member(
+    blank: &BlankNode<'_>,
+    mut own: Identity,
+    admission: Admission,
+    url: &str,
+) -> Result<Member, MemberError> {
+    let Admission { member, others, former_addresses } = admission;
+    if let Some(wanted) = own.cluster.filter(|wanted| *wanted != member.cluster) {
+        // A removed node may only rejoin its old cluster, so it must not start in a different cluster, even
+        // one that has added it.
+        return Err(MemberError::Settings(format!(
+            "this node was removed from cluster {wanted} and must join that one again, but {url} \
+             belongs to cluster {}: give the right address, or use an empty data directory",
+            member.cluster
+        )));
     }
+
+    // The log that this node is about to replay still has the addresses from before the cluster's relocation.
+    if !former_addresses.is_empty() {
+        let former = former_addresses.into_iter().collect();
+        Addresses::record_blocked(blank.dir, former).map_err(MemberError::Addresses)?;
+    }
+
+    own.cluster = Some(member.cluster);
+    own.slot = Some(member.slot);
+    own.members = others;
+    identity::save(blank.dir, &own)?;
+    blank.begin(&own, None)?;
+    tracing::info!(cluster = %member.cluster, node = %member.node, slot = member.slot, "joined the cluster");
+    Ok(member)
 }
 
 /// The result of a repeated join request.
@@ -130,6 +150,8 @@ pub async fn repeat_join(member: &Member, settings: &MembershipSettings) -> Join
             }
         },
     };
+
+    // The request would add this node to any cluster that receives it, so the cluster ID is checked first.
     let by = match identify(&url, settings).await {
         Ok((cluster, node)) if cluster == member.cluster => node,
         Ok((cluster, _)) => {
@@ -137,8 +159,9 @@ pub async fn repeat_join(member: &Member, settings: &MembershipSettings) -> Join
         }
         Err(error) => return JoinProgress::Blocked(error.to_string()),
     };
+
     let own = Identity::without_bootstrap(Some(member.cluster), member.node, Some(member.slot));
-    match ask(&url, &own, settings).await {
+    match request_admission(&url, &own, settings).await {
         Ok(_) => JoinProgress::Blocked(format!("the leader has not connected to {}", settings.peer_address)),
         // Released builds have no error code for this rejection.
         Err(JoinError::Status { status: StatusCode::CONFLICT, body, .. })
@@ -201,6 +224,7 @@ async fn next_member_url(blank: &BlankNode<'_>, own: &Identity, attempt: usize) 
     let mut peers = blank.peers_except(own.slot);
     let first = attempt % peers.len().max(1);
     peers.rotate_left(first);
+
     let tls = blank.settings.tls.clone();
     match &blank.settings.join {
         // Prefer the known peers to nodes that tried to connect to this one, which may belong to a dead
@@ -251,7 +275,11 @@ struct Admission {
 }
 
 /// Sends one request to add this node to the cluster at `url`.
-async fn ask(url: &str, own: &Identity, settings: &MembershipSettings) -> Result<Admission, JoinError> {
+async fn request_admission(
+    url: &str,
+    own: &Identity,
+    settings: &MembershipSettings,
+) -> Result<Admission, JoinError> {
     let request = AddMember {
         id: own.node.to_string(),
         slot: own.slot,
@@ -260,6 +288,7 @@ async fn ask(url: &str, own: &Identity, settings: &MembershipSettings) -> Result
     };
     let JoinAnswer { membership, former_addresses } =
         call(url, Method::POST, "/v1/cluster/members", encode(&request).to_vec(), settings).await?;
+
     let others = membership.members.iter().filter(|member| member.id != request.id);
     let others = others.map(|member| (member.slot, member.peer_address.clone())).collect();
     Ok(Admission { member: member_of(membership, own.node)?, others, former_addresses })
@@ -275,8 +304,9 @@ async fn call<R: DeserializeOwned>(
 ) -> Result<R, JoinError> {
     let address = of_endpoint(url.strip_prefix("https://").unwrap_or(url));
     let address = address.ok_or_else(|| JoinError::InvalidUrl(url.to_owned()))?;
-    let asked = http_call::call(settings.tls.as_ref(), method, address, path, json, RESPONSE_TIMEOUT);
-    let (status, body) = asked.await?;
+    let calling = http_call::call(settings.tls.as_ref(), method, address, path, json, RESPONSE_TIMEOUT);
+    let (status, body) = calling.await?;
+
     if status == StatusCode::UNAUTHORIZED && settings.tls.is_none() {
         return Err(JoinError::NeedsKey(url.to_owned()));
     }

@@ -167,11 +167,13 @@ pub(super) fn member_of(identity: &Identity, settings: &MembershipSettings) -> R
             "setting slot is {wanted}, but this data directory belongs to slot {slot}: use --slot {slot}, or another data directory"
         )));
     }
+
     let others =
         || identity.initial_members.iter().filter(|initial_member| initial_member.node != identity.node.0);
     let peers = others()
         .map(|initial_member| (NodeId(initial_member.node), initial_member.peer_address.clone()))
         .collect();
+    // The proposer keeps sending `Begin` after a restart, until all initial members have started.
     let to_begin = if identity.proposer && !identity.bootstrapped {
         others().map(|initial_member| (initial_member.slot, initial_member.peer_address.clone())).collect()
     } else {

@@ -14,12 +14,12 @@ impl WaitReason {
     }
 
     /// Sets the description of what the node is waiting for, and logs it if it has changed.
-    pub(crate) fn wait_for(&self, what: String) {
+    pub(crate) fn wait_for(&self, reason: String) {
         self.0.send_if_modified(|current| {
-            let changed = current.as_ref() != Some(&what);
+            let changed = current.as_ref() != Some(&reason);
             if changed {
-                tracing::info!("waiting for {what}");
-                *current = Some(what);
+                tracing::info!("waiting for {reason}");
+                *current = Some(reason);
             }
             changed
         });

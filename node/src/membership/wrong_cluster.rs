@@ -33,6 +33,7 @@ pub async fn wrong_cluster(
         if status.leader_changes > 0 || status.members.len() == 1 {
             break;
         }
+
         let mut responses = Vec::new();
         for (_, address) in settings.initial_peers.iter().filter(|(peer, _)| **peer != slot) {
             match hello(address, settings.tls.as_ref()).await {
@@ -41,6 +42,7 @@ pub async fn wrong_cluster(
                 Err(_) => {} // an unreachable peer says nothing about its cluster
             }
         }
+
         let seen = other_cluster(own, &responses);
         if let Some(other) = seen
             && seen_before == Some(other)
@@ -68,7 +70,9 @@ pub async fn contradicting_setting(
             "its data belongs to cluster {own}, but its setting {setting} names {address}, a member of cluster {other}"
         )
     };
+    // An active member belongs to this cluster, so its address needs no request.
     let active = || status.members.iter().filter(|member| member.active == Some(true));
+
     if let Some(url) = &settings.join
         && !active().any(|member| url.ends_with(&format!("//{}", member.client_address)))
         && let Ok((other, _)) = identify(url, settings).await
@@ -76,6 +80,7 @@ pub async fn contradicting_setting(
     {
         return Some(describe("join", url, other));
     }
+
     for address in settings.initial_peers.values() {
         if !active().any(|member| member.peer_address == *address)
             && let Ok(ControlResponse::Member { cluster, .. }) = hello(address, settings.tls.as_ref()).await
