@@ -31,7 +31,7 @@ impl BootstrapRestore {
         Some(Arc::new(BootstrapRestore { config: config.clone(), location, has_cluster_key }))
     }
 
-    fn folder(&self) -> DiskDir {
+    fn dir(&self) -> DiskDir {
         DiskDir { disk: Arc::new(RealDisk), path: self.config.data.clone() }
     }
 
@@ -58,23 +58,27 @@ impl BootstrapRestore {
         let mut store = self.create_store()?;
         let mut sink = store.begin_install()?;
         let verified = download_into(download, &mut sink)?;
-        let (header, accepted) = (&verified.header, self.config.feature_level);
-        if header.feature_level > accepted {
-            let needed = header.feature_level;
+        let header = &verified.header;
+        let needed = header.feature_level;
+        let accepted = self.config.feature_level;
+        if needed > accepted {
             return Err(RepairError::Rejected(format!(
                 "the backup needs feature_level {needed}, but it is set to {accepted}"
             )));
         }
+
         store.install_snapshot(sink.stage()?)?;
         self.secure(&mut store)?;
+
+        // The new cluster starts above every revision and index that the old one can have used.
         let to = revision_jump(header)?;
-        if let Some(warning) =
-            clock::warning(&verified.position, download.origin.as_ref().map(|origin| origin.time_ms))
-        {
+        let taken_ms = download.origin.as_ref().map(|origin| origin.time_ms);
+        if let Some(warning) = clock::warning(&verified.position, taken_ms) {
             tracing::warn!("{warning}");
         }
         super::kept_history::log_warning(&store);
         store.jump_to(to)?;
+
         let backup = download.location().to_string();
         tracing::info!(backup, keys = header.keys, revision = header.revision, "restored a backup");
         Ok(RestoredState {
@@ -86,16 +90,17 @@ impl BootstrapRestore {
 
     /// Creates an empty store, in place of any that an earlier attempt has left.
     fn create_store(&self) -> Result<Store, RepairError> {
-        let folder = self.folder();
-        repair_work::end_initial_restore(&folder)?;
-        let state = folder.path.join("state");
+        let dir = self.dir();
+        repair_work::end_initial_restore(&dir)?;
+        let state = dir.path.join("state");
         if state.try_exists()? {
             return Err(RepairError::Rejected(format!(
                 "{} holds data, which a restore never replaces",
                 state.display()
             )));
         }
-        repair_work::begin_initial_restore(&folder)?;
+
+        repair_work::begin_initial_restore(&dir)?;
         let rows = DiskRows::open(&state).map_err(StoreError::from)?;
         Ok(Store::open(Arc::new(rows), self.config.store())?)
     }
@@ -111,7 +116,9 @@ impl BootstrapRestore {
                 "the backup requires authentication, so every node needs a cluster key; set cluster_key";
             return Err(RepairError::Rejected(why.into()));
         }
-        if self.has_cluster_key && (is_declared || self.config.cluster_key.is_some() && !is_enabled) {
+
+        let must_enable = is_declared || (self.config.cluster_key.is_some() && !is_enabled);
+        if self.has_cluster_key && must_enable {
             authentication::enable(store)?;
         }
         Ok(())
@@ -140,9 +147,10 @@ impl InitialRestore for BootstrapRestore {
         let restored = self.restore_newest(waiting);
         if restored.is_err() {
             // An empty cluster must not find the store of a failed attempt.
-            repair_work::end_initial_restore(&self.folder())
+            repair_work::end_initial_restore(&self.dir())
                 .map_err(|error| RepairError::from(error).to_string())?;
         }
+
         match restored {
             Ok(restored) => Ok(Some(restored)),
             Err(RepairError::Destination(error)) if error.kind() == ErrorKind::Empty => {

@@ -2,7 +2,6 @@
 
 use super::progress::Progress;
 use super::{RepairError, now_ms};
-
 use balsa_backup::archive::read_start;
 use balsa_backup::{Ancestry, Download, origin};
 use balsa_store::{FEATURE_LEVEL, SnapshotSink, StoreError};
@@ -21,9 +20,9 @@ pub(crate) struct Verified {
     pub(crate) header: Header,
     /// The size of the backup, in bytes.
     pub(super) bytes: u64,
-    /// The ancestry of the backup's own cluster.
     /// The position of the backup's state.
     pub(super) position: balsa_store::Position,
+    /// The ancestry of the backup's own cluster.
     ancestry: Ancestry,
 }
 
@@ -67,6 +66,7 @@ fn read(
     let unreadable = |error| RepairError::BackupFile { path: name.to_owned(), error };
     let mut buffer = vec![0; READ_BYTES];
     let mut reader = Reader::default();
+
     loop {
         let mut received = match input.read(&mut buffer).map_err(unreadable)? {
             0 => break,
@@ -81,9 +81,11 @@ fn read(
         }
         on_progress(reader.taken());
     }
+
+    // The header must describe the state that has arrived.
     let header = reader.summary()?.backup;
     let position = match sink.arrived().map_err(RepairError::Contents)? {
-        Some(arrived @ (position, _)) if is_of(&header, arrived) => position,
+        Some(arrived @ (position, _)) if describes(&header, arrived) => position,
         Some(_) => {
             return Err(RepairError::Rejected("the backup's header does not match its contents".into()));
         }
@@ -106,11 +108,12 @@ pub(super) fn explained(error: BackupError, path: &Path) -> RepairError {
 }
 
 fn check_feature_level(header: &Header) -> Result<(), RepairError> {
-    let (found, known) = (header.feature_level, FEATURE_LEVEL);
+    let found = header.feature_level;
+    let known = FEATURE_LEVEL;
     if found > known { Err(RepairError::Contents(StoreError::FeatureLevel { found, known })) } else { Ok(()) }
 }
 
-fn is_of(header: &Header, (position, live_keys): (balsa_store::Position, u64)) -> bool {
+fn describes(header: &Header, (position, live_keys): (balsa_store::Position, u64)) -> bool {
     header.index == position.applied_index
         && header.revision == position.revision
         && header.time_ms == position.time_ms

@@ -18,16 +18,18 @@ pub fn clear_aside(path: &Path, confirmed: bool) -> Result<Vec<PathBuf>, RepairE
     if !disk.exists(path)? {
         return Err(RepairError::Rejected(format!("there is no directory {}: set --data", path.display())));
     }
-    let folder = DiskDir { disk: Arc::new(RealDisk), path: path.to_owned() };
-    if let Some(command) = unfinished_command(&folder)? {
+    let dir = DiskDir { disk: Arc::new(RealDisk), path: path.to_owned() };
+    if let Some(command) = unfinished_command(&dir)? {
         return Err(RepairError::Rejected(format!(
             "`{command}` has not finished here: finish it first with `balsa-node {command} --yes`"
         )));
     }
+
     let is_aside = |name: &&String| name.starts_with(set_aside::PREFIX) || name.starts_with(recover::PREFIX);
     // Status names one directory of diverged data at a time, so only that one has been exported.
-    let mut kept = Vec::from_iter(set_aside::find_diverged(&folder)?);
+    let mut kept = Vec::from_iter(set_aside::find_diverged(&dir)?);
     kept.extend(disk.list(path)?.iter().filter(is_aside).map(|name| path.join(name)));
+
     if confirmed {
         for kept in &kept {
             disk.remove_dir_all(kept)?;

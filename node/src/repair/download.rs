@@ -49,15 +49,21 @@ pub fn restore_from(
     options: RestoreOptions,
     confirmed: bool,
 ) -> Result<Restoration, RepairError> {
+    // The argument may be the data directory of an etcd member.
     let member_file = argument.join("member/snap/db");
     let argument = if member_file.is_file() { &member_file } else { argument };
     let choice = ReadOptions { at_ms, cluster, covering: options.rewind_to, ..ReadOptions::default() };
+
     with_backup(config, argument, choice, options.skip_hash_check, |backup| {
+        // An etcd member's database lacks a snapshot's checksum. Only a temporary copy may be converted in
+        // place.
         let is_converted = backup.is_copy
             && options.skip_hash_check
             && convert_member_file(&File::options().read(true).write(true).open(backup.path)?)?;
         let mut restoration = restore_file(config, backup.path, backup.origin, options, confirmed)?;
-        restoration.etcd.iter_mut().for_each(|etcd| etcd.had_checksum = !is_converted);
+        if let Some(etcd) = &mut restoration.etcd {
+            etcd.had_checksum = !is_converted;
+        }
         Ok(Restoration { source: backup.source, ..restoration })
     })
 }
@@ -71,7 +77,11 @@ pub(super) fn with_backup<T>(
     read: impl FnOnce(LocalBackup<'_>) -> Result<T, RepairError>,
 ) -> Result<T, RepairError> {
     let location = Location::from_argument(argument)?;
-    if let (Location::Local(path), None) = (&location, choice.at_ms.or(choice.cluster))
+
+    // A single local file or pipe leaves nothing to choose or download.
+    if let Location::Local(path) = &location
+        && choice.at_ms.is_none()
+        && choice.cluster.is_none()
         && !path.is_dir()
         && !is_encrypted_file(path)
     {
@@ -79,8 +89,11 @@ pub(super) fn with_backup<T>(
         let path = copy.as_ref().map_or(&**path, Incoming::path);
         return read(LocalBackup { path, is_copy: copy.is_some(), origin: None, source: None });
     }
+
+    // Otherwise, copy the chosen backup to a temporary file, and skip the damaged ones.
     let keys = config.backup_key.as_deref().map(Keys::read).transpose()?;
-    let (source, mut skipped) = (Source::open(&location)?, 0);
+    let source = Source::open(&location)?;
+    let mut skipped = 0;
     let (incoming, url, origin) = source.read_newest_good(
         ReadOptions { keys: keys.as_ref(), ..choice },
         |error| {
@@ -94,12 +107,15 @@ pub(super) fn with_backup<T>(
             Ok::<_, RepairError>((incoming, url, download.origin.take()))
         },
     )?;
+
     let mut result = read(LocalBackup {
         path: incoming.path(),
         is_copy: true,
         origin,
         source: Some(RestoreSource { url, skipped }),
     });
+
+    // If the requested moment is in no backup, say where the nearest earlier one ends.
     if let Err(RepairError::NotCovered(why)) = &mut result
         && let Some(earlier) = choice.covering.and_then(|moment| source.last_before(moment, choice))
     {

@@ -30,11 +30,14 @@ impl Conversion {
         Conversion { access: ImportedAccess { roles, users: BTreeMap::new() }, notes: Vec::new(), names }
     }
 
+    /// Converts one of etcd's roles. A name that is taken gets the prefix `etcd-`.
     pub(super) fn add_role(&mut self, role: etcd::Role) {
         let shown = role.name.escape_ascii().to_string();
         if shown == ROOT {
+            // This role corresponds to the built-in `admin`.
             return;
         }
+
         let mut name = shown.clone();
         while self.access.roles.contains_key(&name) {
             name.insert_str(0, "etcd-");
@@ -45,6 +48,7 @@ impl Conversion {
         if name != shown {
             self.notes.push(format!("role `{shown}` becomes `{name}`, because its name is taken"));
         }
+
         let mut allow = Vec::new();
         for etcd::Permission { kind, key, range_end } in &role.permissions {
             // etcd sorts the empty key after all others, so such a range is empty, whereas `rule_of` reads it
@@ -67,10 +71,12 @@ impl Conversion {
                 )),
             }
         }
+
         self.access.roles.insert(name.clone(), Role { allow, members: Vec::new() });
         self.names.insert(role.name, name);
     }
 
+    /// Converts one of etcd's users, and makes it a member of its roles.
     pub(super) fn add_user(&mut self, user: etcd::User) {
         let name = user.name.escape_ascii().to_string();
         if let Err(why) = check_user_name(&name) {
@@ -82,6 +88,7 @@ impl Conversion {
                     .to_owned(),
             );
         }
+
         let mut hash = String::from_utf8_lossy(&user.hash).into_owned();
         if user.options.is_some_and(|options| options.no_password) {
             hash.clear();
@@ -98,6 +105,7 @@ impl Conversion {
                     .to_owned(),
             );
         }
+
         for role in &user.roles {
             match self.names.get(role) {
                 Some(role) => self.access.roles.entry(role.clone()).or_default().members.push(name.clone()),
@@ -121,6 +129,7 @@ impl Conversion {
             self.notes
                 .push(format!("user `{name}` can no longer create leases, which needs `write` on some key"));
         }
+
         if users.keys().any(|name| !roles[ADMIN].members.contains(name)) {
             let lost = "users without the role `root` can no longer compact the history, or use a lease that another user grants from now on";
             self.notes.push(lost.to_owned());

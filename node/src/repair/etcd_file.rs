@@ -75,10 +75,12 @@ impl EtcdFile {
             Authentication::Disabled => Default::default(),
         };
 
+        // Replay etcd's history to find each key's last version.
         let scratch = make_scratch()?;
         let mut sorter =
             Sorter::new(Arc::new(DiskRows::open(scratch.path()).map_err(StoreError::from)?), leases);
-        let (mut progress, mut bytes) = (Progress::of(summary.checksum.bytes), 0);
+        let mut progress = Progress::of(summary.checksum.bytes);
+        let mut bytes = 0;
         snapshot.changes(|change| {
             match change {
                 Change::Put { item, location } => {
@@ -134,12 +136,15 @@ impl EtcdFile {
         if !keeps_passwords {
             access.users.values_mut().for_each(|user| user.hash.clear());
         }
-        let (mut progress, mut bytes) = (Progress::of(self.report.summary.checksum.bytes), 0);
+
+        let mut progress = Progress::of(self.report.summary.checksum.bytes);
+        let mut bytes = 0;
         let staged = self.import.stage(&*store.row_store(), self.position(), &access, |location| {
             bytes += location.end - location.start;
             progress.show(bytes);
             Ok::<_, RepairError>(key_and_value(self.snapshot.key_value(location)?))
         })?;
+        // The values were read from the file again, long after it was verified.
         self.snapshot.verify_unchanged()?;
         Ok(staged)
     }
@@ -176,17 +181,22 @@ impl fmt::Display for EtcdReport {
         } else {
             writeln!(f, "warning       {UNVERIFIED}")?;
         }
+
         match authentication {
             Authentication::Required => writeln!(f, "not imported  {}", summary.not_imported())?,
             Authentication::Disabled => {
                 writeln!(f, "not imported  users ({users}), roles ({roles}), {}", summary.not_imported())?
             }
         }
-        access_notes.iter().try_for_each(|note| writeln!(f, "warning       {note}"))?;
+
+        for note in access_notes {
+            writeln!(f, "warning       {note}")?;
+        }
         if totals.keys_with_missing_lease > 0 {
             let keys = totals.keys_with_missing_lease;
             writeln!(f, "warning       keys whose lease is missing ({keys}) get no lease, and never expire")?;
         }
+
         match authentication {
             Authentication::Required if summary.has_authentication => writeln!(
                 f,
@@ -218,8 +228,10 @@ fn read_access(
         let note = format!(
             "etcd's users ({users}) and roles ({roles}) are left out, because its authentication was disabled"
         );
-        return Ok((conversion.access, Vec::from_iter((users + roles > 0).then_some(note))));
+        let notes = if users + roles > 0 { vec![note] } else { Vec::new() };
+        return Ok((conversion.access, notes));
     }
+
     // The two built-in roles count towards the limit.
     for (what, count, limit) in [("roles", summary.roles, ROLES_MAX - 2), ("users", summary.users, USERS_MAX)]
     {
@@ -229,6 +241,7 @@ fn read_access(
             )));
         }
     }
+
     snapshot.roles(|role| conversion.add_role(role))?;
     snapshot.users(|user| conversion.add_user(user))?;
     conversion.note_differences();
@@ -258,7 +271,8 @@ fn read_leases(snapshot: &Snapshot<File>) -> Result<BTreeMap<u64, u64>, RepairEr
 /// type.
 fn key_and_value(item: KeyValue) -> (Bytes, Value) {
     let KeyValue { key, create_revision, mod_revision, version, value, lease } = item;
-    let (content_type, lease) = (Some(String::new()), lease_of_id(lease));
+    let content_type = Some(String::new());
+    let lease = lease_of_id(lease);
     (key, Value { value, content_type, revision: mod_revision, create_revision, version, lease })
 }
 
@@ -267,6 +281,7 @@ fn check_size(what: &str, largest: &LargestKey, setting: &str, limit: usize) -> 
     if *bytes <= limit as u64 {
         return Ok(());
     }
+
     let shown = key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii();
     let cut = if key.len() > SHOWN_KEY_BYTES { "…" } else { "" };
     let flag = setting.replace('_', "-");

@@ -2,7 +2,7 @@
 
 use super::RepairError;
 use super::download::with_backup;
-use super::past::Past;
+use super::past::BackupAtRevision;
 use super::recover::replayed_store;
 use crate::config::Config;
 use crate::data_dir::repair_work::ScratchDir;
@@ -29,41 +29,45 @@ pub fn export(
     prefix: &str,
     output: impl Write,
 ) -> Result<String, RepairError> {
+    // Only a data directory has an identity file.
     if argument.join(identity::FILE).exists() {
         if choice.covering.is_some() || choice.cluster.is_some() {
             return Err(RepairError::Rejected(
                 "a data directory is exported as it is: leave out the revision, time and cluster".into(),
             ));
         }
+
         let _lock = DataDirLock::try_take(argument)?;
         let store = replayed_store(&Config { data: argument.to_owned(), ..config.clone() })?;
         let view = store.reader().view();
         write_items(&view, view.revision(), prefix, output)?;
         return Ok(format!("using revision {} of {}", view.revision(), argument.display()));
     }
+
     with_backup(config, argument, choice, false, |backup| {
-        let past = Past::open(
+        let opened = BackupAtRevision::open(
             backup.path,
             backup.origin.as_ref(),
             choice.covering,
             prefix,
             ScratchDir::create(&config.data)?,
         )?;
-        write_items(&past.view, past.revision, prefix, output)?;
+        write_items(&opened.view, opened.revision, prefix, output)?;
         let name = backup.source.map_or_else(|| argument.display().to_string(), |source| source.url);
-        Ok(format!("using {} of {name}", past.description))
+        Ok(format!("using {} of {name}", opened.description))
     })
 }
 
 fn write_items(view: &View, revision: u64, prefix: &str, mut output: impl Write) -> Result<(), RepairError> {
-    let (mut start, end) =
-        (Bound::Included(Bytes::from(prefix.to_owned())), end_of_prefix(prefix.as_bytes()));
+    let mut start = Bound::Included(Bytes::from(prefix.to_owned()));
+    let end = end_of_prefix(prefix.as_bytes());
     loop {
         let scan = Scan::new(
             start.as_ref().map(|key| &key[..]),
             end.as_deref().map_or(Bound::Unbounded, Bound::Excluded),
         );
         let page = view.page_at(revision, scan, PAGE_KEYS, PAGE_BYTES)?;
+
         for (key, value) in page.items {
             if std::str::from_utf8(&key).is_err() {
                 let key = key.escape_ascii();
@@ -75,6 +79,7 @@ fn write_items(view: &View, revision: u64, prefix: &str, mut output: impl Write)
             writeln!(output)?;
             start = Bound::Excluded(key);
         }
+
         if !page.more {
             return Ok(output.flush()?);
         }

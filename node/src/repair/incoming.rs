@@ -43,19 +43,24 @@ impl Incoming {
         } else {
             Box::new(File::open(file).map_err(unreadable)?)
         };
+
         let start = read_start(&mut input).map_err(unreadable)?;
         if !is_stdin && file.is_file() && !needs_unpacking(&start, skip_hash_check) {
             return Ok(None);
         }
+
+        // The first bytes have been consumed, so they are put back in front of the rest.
         let key = config.backup_key.as_ref().filter(|_| is_encrypted(&start));
         let mut input = Box::new(io::Cursor::new(start).chain(input));
         let Some(key) = key else {
             return Incoming::take(&mut input, &name, config, skip_hash_check, check).map(Some);
         };
+
         let mut download =
             Download::new(Location::Local(name.clone().into()), input, Some(&Keys::read(key)?))?;
         download.allow_other_formats();
         let taken = Incoming::take(&mut download, &name, config, skip_hash_check, check);
+        // A failure of the decryption explains more than the read error that it has caused.
         taken.map(Some).map_err(|error| download.failure().cloned().map_or(error, RepairError::from))
     }
 
@@ -71,11 +76,13 @@ impl Incoming {
     ) -> Result<Incoming, RepairError> {
         let _lock = DataDirLock::try_take(&config.data)?;
         check(config)?;
+
         let incoming = Incoming { path: config.data.join(INCOMING) };
         let unreadable = |error: io::Error| RepairError::BackupFile { path: name.into(), error };
         let mut file = temporary::create(&incoming.path, || File::create(&incoming.path))?;
         let start = read_start(&mut *input).map_err(unreadable)?;
         let mut input = start.as_slice().chain(input);
+
         if needs_unpacking(&start, skip_hash_check) {
             unpack(&mut input, &config.data, &mut file)
                 .map_err(|error| RepairError::Rejected(format!("{name} cannot be unpacked: {error}")))?;
@@ -85,6 +92,8 @@ impl Incoming {
             verify(input, |bytes| Ok::<_, RepairError>(file.write_all(bytes)?))?;
             return Ok(incoming);
         }
+
+        // Anything else must be a backup, which is verified while it is copied.
         let mut buffer = vec![0; READ_BYTES];
         let mut reader = Reader::default();
         while reader.finish().is_err() {
@@ -108,7 +117,7 @@ impl Incoming {
 /// Returns whether a file must be copied whole before it can be verified: an archive, or what may be an etcd
 /// member's database.
 fn needs_unpacking(start: &[u8], skip_hash_check: bool) -> bool {
-    is_packed(start) || skip_hash_check && is_snapshot(start)
+    is_packed(start) || (skip_hash_check && is_snapshot(start))
 }
 
 impl Drop for Incoming {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 const NAME_CHARS: usize = 80;
 
 /// An opened backup, and the revision to read it at.
-pub(super) struct Past {
+pub(super) struct BackupAtRevision {
     pub(super) view: View,
     pub(super) revision: u64,
     /// The revision and its time, for people.
@@ -37,7 +37,7 @@ pub struct RewindReport {
     pub text: String,
 }
 
-impl Past {
+impl BackupAtRevision {
     /// Opens the keys with `prefix` of the backup in `file` at `moment`, or else at its last revision.
     /// `origin` has the time of a scheduled backup.
     pub(super) fn open(
@@ -46,7 +46,7 @@ impl Past {
         moment: Option<Moment>,
         prefix: &str,
         scratch: ScratchDir,
-    ) -> Result<Past, RepairError> {
+    ) -> Result<BackupAtRevision, RepairError> {
         let rows = DiskRows::open(&scratch.path().join("state")).map_err(StoreError::from)?;
         let mut store = Store::open(Arc::new(rows), StoreConfig::default())?;
         let mut sink = store.begin_install()?;
@@ -58,6 +58,7 @@ impl Past {
         let position = view.position();
         // A backup says nothing about the time after it was taken.
         let known_ms = origin.map(|origin| origin.time_ms).max(position.timeline.map(|times| times.last_ms));
+
         let moment = moment.unwrap_or(Moment::Revision(position.revision));
         let revision = match moment {
             Moment::Revision(revision) if (position.compacted..=position.revision).contains(&revision) => {
@@ -67,9 +68,10 @@ impl Past {
             _ => Err(coverage(&view)?),
         };
         let revision = revision.map_err(|why| RepairError::NotCovered(format!("{moment}: {why}")))?;
+
         let time =
             view.stamp(revision)?.map_or("time unknown".to_owned(), |stamp| format_exactly(stamp.unix_ms));
-        Ok(Past {
+        Ok(BackupAtRevision {
             view,
             revision,
             description: format!("revision {revision} ({time})"),

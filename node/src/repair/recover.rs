@@ -26,7 +26,7 @@ use super::successor::{JumpRecord, RepairDir, Successor};
 use super::{RepairError, clock, kept_history, now_ms};
 use crate::config::Config;
 use crate::data_dir::DataDirLock;
-use crate::data_dir::identity::{self, hex_id};
+use crate::data_dir::identity::{self, Identity, hex_id};
 use crate::data_dir::repair_work::{RECOVERY, unfinished_command};
 use balsa_backup::{Ancestry, origin};
 use balsa_engine::apply_stage::replay_entry;
@@ -134,6 +134,7 @@ impl fmt::Display for Recovery {
         if let Some(warning) = &self.history_warning {
             writeln!(f, "history       {warning}")?;
         }
+
         match new {
             Some(_) => {
                 write!(
@@ -199,26 +200,27 @@ pub fn recover(config: &Config, confirmed: bool, new_cluster: Option<u64>) -> Re
         return Err(RepairError::Nothing(format!("there is no directory {}", config.data.display())));
     }
     let _lock = DataDirLock::try_take(&config.data)?;
-    let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
-    let work = RecoveryJob(RepairDir { config, folder, file: RECOVERY });
-    let begun = work.begun()?;
-    if let (Some(begun), false) = (&begun, confirmed) {
-        return Err(RepairError::Begun(Box::new(work.left_of(begun))));
-    }
-    let clock_warning = match begun {
-        Some(begun) => work.renew_jump(begun)?,
+    let dir = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
+    let job = RecoveryJob { repair: RepairDir { config, dir, file: RECOVERY } };
+
+    // Resume the recovery that the directory records, or record a new one.
+    let clock_warning = match job.begun()? {
+        Some(begun) if !confirmed => return Err(RepairError::Begun(Box::new(job.report_unfinished(&begun)))),
+        Some(begun) => job.renew_jump(begun)?,
         None => {
-            let (found, successor) = work.look()?;
+            let (report, successor) = job.inspect()?;
             if !confirmed {
-                return Ok(found);
+                return Ok(report);
             }
-            work.begin(&found, successor, new_cluster)?;
-            found.clock_warning
+            job.begin(&report, successor, new_cluster)?;
+            report.clock_warning
         }
     };
-    while let Some(begun) = work.begun()? {
-        if work.take_step(&begun)? == RecoveryStep::End {
-            return Ok(Recovery { clock_warning, ..work.done(&begun) });
+
+    // The record is read again for each step, because a step may have changed it.
+    while let Some(begun) = job.begun()? {
+        if job.take_step(&begun)? == RecoveryStep::End {
+            return Ok(Recovery { clock_warning, ..job.report_finished(&begun) });
         }
     }
     Err(RepairError::Rejected(format!("{RECOVERY} disappeared during the recovery")))
@@ -227,12 +229,14 @@ pub fn recover(config: &Config, confirmed: bool, new_cluster: Option<u64>) -> Re
 /// Returns the store of a stopped member or of set-aside data, with the whole log applied in memory. The
 /// caller must hold the directory's lock.
 pub(super) fn replayed_store(config: &Config) -> Result<Store, RepairError> {
-    let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
-    let names = identity::load(&folder)?
-        .and_then(|own| Some(LogIdentity { cluster: own.cluster?.0, node: own.node.0 }));
-    let names =
-        names.ok_or_else(|| RepairError::Nothing("this node was never a member of a cluster".into()))?;
-    let (recovered, mut store) = RecoveryJob(RepairDir { config, folder, file: RECOVERY }).open(names)?;
+    let dir = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
+    let log_identity =
+        identity::load(&dir)?.and_then(|own| Some(LogIdentity { cluster: own.cluster?.0, node: own.node.0 }));
+    let log_identity = log_identity
+        .ok_or_else(|| RepairError::Nothing("this node was never a member of a cluster".into()))?;
+
+    let job = RecoveryJob { repair: RepairDir { config, dir, file: RECOVERY } };
+    let (recovered, mut store) = job.open(log_identity)?;
     for entry in &recovered.entries {
         replay_entry(&mut store, entry)?;
     }
@@ -240,40 +244,20 @@ pub(super) fn replayed_store(config: &Config) -> Result<Store, RepairError> {
     Ok(store)
 }
 
-struct RecoveryJob<'a>(RepairDir<'a>);
+/// The steps of a recovery in one data directory.
+struct RecoveryJob<'a> {
+    repair: RepairDir<'a>,
+}
 
 impl RecoveryJob<'_> {
     fn begun(&self) -> Result<Option<RecoveryRecord>, RepairError> {
-        self.0.begun()
+        self.repair.begun()
     }
 
     /// Inspects the data directory without changing it. Returns the dry-run report and the new cluster's
     /// node.
-    fn look(&self) -> Result<(Recovery, Successor), RepairError> {
-        if unfinished_command(&self.0.folder)?.is_some() {
-            return Err(RepairError::Restoring);
-        }
-        let Some(own) = identity::load(&self.0.folder)? else {
-            return Err(match self.0.has_log()? {
-                false if self.0.folder.path.join("node-1").exists() => RepairError::Nothing(format!(
-                    "this directory contains the data directories of several nodes; choose one of them, as in --data {}/node-1",
-                    self.0.folder.path.display()
-                )),
-                false => RepairError::Nothing("this data directory holds no identity".into()),
-                true => RepairError::Rejected(
-                    "this data directory holds a log but no identity.json, which says whose log it is"
-                        .to_owned(),
-                ),
-            });
-        };
-        let Some(old_cluster) = own.cluster.filter(|_| own.begun) else {
-            return Err(RepairError::Nothing("this node was never a member of a cluster".into()));
-        };
-        if own.removed {
-            return Err(RepairError::Nothing(
-                "this member was removed from its cluster, and its state is outdated".into(),
-            ));
-        }
+    fn inspect(&self) -> Result<(Recovery, Successor), RepairError> {
+        let (old_cluster, own) = self.load_survivor()?;
         let (recovered, mut store) = self.open(LogIdentity { cluster: old_cluster.0, node: own.node.0 })?;
         let (membership, directory) = last_membership(&recovered)?;
         let Some(member) = directory.get(own.node).cloned() else {
@@ -283,6 +267,7 @@ impl RecoveryJob<'_> {
             .entries
             .last()
             .map_or((recovered.start.term, recovered.start.index), |entry| (entry.term, entry.index));
+
         // The store on disk lags behind the log. Applying the remaining entries without a flush changes only
         // memory, so the dry run writes nothing.
         for entry in &recovered.entries {
@@ -291,7 +276,7 @@ impl RecoveryJob<'_> {
         store.publish();
 
         let others = directory.members.iter().filter(|other| other.id != own.node.0);
-        let found = Recovery {
+        let report = Recovery {
             old_cluster,
             old_node: own.node,
             slot: member.slot,
@@ -304,30 +289,64 @@ impl RecoveryJob<'_> {
             clock_warning: clock::warning(&store.position(), None),
             history_warning: kept_history::warning_for(&store),
         };
+
         // The origin gets its revision once the log has been applied.
-        let ancestry = Ancestry::decode(directory.ancestors, &directory.origins).child(origin(
-            &old_cluster.to_string(),
-            0,
-            now_ms(),
-        ));
-        Ok((found, Successor::mint(member.slot, member.peer_address, member.client_address, ancestry)))
+        let old_ancestry = Ancestry::decode(directory.ancestors, &directory.origins);
+        let ancestry = old_ancestry.child(origin(&old_cluster.to_string(), 0, now_ms()));
+        Ok((report, Successor::mint(member.slot, member.peer_address, member.client_address, ancestry)))
     }
 
+    /// Returns the cluster and the identity of the directory's member. Fails if its data cannot be recovered.
+    fn load_survivor(&self) -> Result<(ClusterId, Identity), RepairError> {
+        let dir = &self.repair.dir;
+        if unfinished_command(dir)?.is_some() {
+            return Err(RepairError::Restoring);
+        }
+
+        let Some(own) = identity::load(dir)? else {
+            if self.repair.has_log()? {
+                return Err(RepairError::Rejected(
+                    "this data directory holds a log but no identity.json, which says whose log it is"
+                        .to_owned(),
+                ));
+            }
+            // `balsa-node dev` keeps each node's data in a subdirectory.
+            if dir.path.join("node-1").exists() {
+                return Err(RepairError::Nothing(format!(
+                    "this directory contains the data directories of several nodes; choose one of them, as in --data {}/node-1",
+                    dir.path.display()
+                )));
+            }
+            return Err(RepairError::Nothing("this data directory holds no identity".into()));
+        };
+
+        let Some(cluster) = own.cluster.filter(|_| own.begun) else {
+            return Err(RepairError::Nothing("this node was never a member of a cluster".into()));
+        };
+        if own.removed {
+            return Err(RepairError::Nothing(
+                "this member was removed from its cluster, and its state is outdated".into(),
+            ));
+        }
+        Ok((cluster, own))
+    }
+
+    /// Records the start of the recovery. From then on, no node starts in the directory.
     fn begin(
         &self,
-        found: &Recovery,
+        report: &Recovery,
         mut successor: Successor,
         new_cluster: Option<u64>,
     ) -> Result<(), RepairError> {
         successor.new_cluster = new_cluster.unwrap_or(successor.new_cluster);
-        self.0.record(&RecoveryRecord {
-            old_cluster: found.old_cluster.0,
-            old_node: found.old_node.0,
+        self.repair.record(&RecoveryRecord {
+            old_cluster: report.old_cluster.0,
+            old_node: report.old_node.0,
             successor,
-            voters: found.voters.iter().map(|voter| voter.0).collect(),
-            last: (found.last.0.0, found.last.1.0),
-            revision: found.revision,
-            history_warning: found.history_warning.clone(),
+            voters: report.voters.iter().map(|voter| voter.0).collect(),
+            last: (report.last.0.0, report.last.1.0),
+            revision: report.revision,
+            history_warning: report.history_warning.clone(),
             jump: None,
         })
     }
@@ -336,23 +355,25 @@ impl RecoveryJob<'_> {
     /// restored since. Returns the warning about the clock, if any.
     fn renew_jump(&self, begun: RecoveryRecord) -> Result<Option<String>, RepairError> {
         let completed = self.completed(&begun)?;
-        let Some(jump) = begun.jump.filter(|_| !(completed.log_moved && completed.has_log)) else {
-            return Ok(None);
-        };
-        let store = self.0.open_store()?;
+        // The new log starts at the recorded index, so the jump is final once that log exists.
+        let has_new_log = completed.log_moved && completed.has_log;
+        let Some(jump) = begun.jump.filter(|_| !has_new_log) else { return Ok(None) };
+
+        let store = self.repair.open_store()?;
         let jump = JumpRecord::new(revision_jump(&store)?, Term(jump.term));
-        self.0.record(&RecoveryRecord { jump: Some(jump), ..begun })?;
+        self.repair.record(&RecoveryRecord { jump: Some(jump), ..begun })?;
         Ok(clock::warning(&store.position(), None))
     }
 
     fn completed(&self, begun: &RecoveryRecord) -> Result<CompletedSteps, RepairError> {
-        let (dir, successor) = (&self.0, &begun.successor);
+        let repair = &self.repair;
+        let successor = &begun.successor;
         Ok(CompletedSteps {
             jump_known: begun.jump.is_some(),
-            jumped: begun.jump.map_or(Ok(false), |jump| successor.has_jumped(dir, jump))?,
-            log_moved: dir.folder.disk.exists(&self.aside(begun).join("log"))?,
-            has_log: dir.has_log()?,
-            renamed: successor.is_named(dir)?,
+            jumped: begun.jump.map_or(Ok(false), |jump| successor.has_jumped(repair, jump))?,
+            log_moved: repair.dir.disk.exists(&self.aside(begun).join("log"))?,
+            has_log: repair.has_log()?,
+            renamed: successor.is_named(repair)?,
         })
     }
 
@@ -360,18 +381,19 @@ impl RecoveryJob<'_> {
         let step = next_step(self.completed(begun)?);
         match (step, begun.jump) {
             (RecoveryStep::ApplyLog, _) | (_, None) => self.apply_log(begun)?,
-            (RecoveryStep::RevisionJump, Some(jump)) => jump.apply(&mut self.0.open_store()?)?,
+            (RecoveryStep::RevisionJump, Some(jump)) => jump.apply(&mut self.repair.open_store()?)?,
             (RecoveryStep::MoveLog, _) => self.move_log(begun)?,
-            (RecoveryStep::MakeLog, Some(jump)) => begun.successor.make_log(&self.0, jump)?,
-            (RecoveryStep::Rename, _) => begun.successor.name(&self.0)?,
-            (RecoveryStep::End, _) => self.0.forget()?,
+            (RecoveryStep::MakeLog, Some(jump)) => begun.successor.make_log(&self.repair, jump)?,
+            (RecoveryStep::Rename, _) => begun.successor.name(&self.repair)?,
+            (RecoveryStep::End, _) => self.repair.forget()?,
         }
         Ok(step)
     }
 
+    /// Applies the survivor's whole log durably, and records where the new cluster starts.
     fn apply_log(&self, begun: &RecoveryRecord) -> Result<(), RepairError> {
-        let names = LogIdentity { cluster: begun.old_cluster, node: begun.old_node };
-        let (recovered, mut store) = self.open(names)?;
+        let log_identity = LogIdentity { cluster: begun.old_cluster, node: begun.old_node };
+        let (recovered, mut store) = self.open(log_identity)?;
         for entry in &recovered.entries {
             replay_entry(&mut store, entry)?;
             if let Some(job) = store.maybe_rotate() {
@@ -380,46 +402,50 @@ impl RecoveryJob<'_> {
             }
         }
         store.flush()?;
+
         let to = revision_jump(&store)?;
         let jump = JumpRecord::new(to, Term(recovered.hard_state.term.0 + 1));
         let mut record = RecoveryRecord { jump: Some(jump), ..begun.clone() };
         if let Some(origin) = record.successor.ancestry.origins.last_mut() {
             origin.revision = store.position().revision;
         }
-        self.0.record(&record)
+        self.repair.record(&record)
     }
 
+    /// Moves the survivor's log to the `recovered-ID` directory, together with a copy of its identity.
     fn move_log(&self, begun: &RecoveryRecord) -> Result<(), RepairError> {
-        let (disk, aside) = (&self.0.folder.disk, self.aside(begun));
+        let disk = &self.repair.dir.disk;
+        let aside = self.aside(begun);
         disk.create_dir_all(&aside)?;
-        if let Some(own) = identity::load(&self.0.folder)? {
+        if let Some(own) = identity::load(&self.repair.dir)? {
             identity::save(&DiskDir { disk: disk.clone(), path: aside.clone() }, &own)?;
         }
-        disk.rename(&boot::log_folder(&self.0.folder).path, &aside.join("log"))?;
+
+        disk.rename(&boot::log_folder(&self.repair.dir).path, &aside.join("log"))?;
         disk.sync_dir(&aside)?;
-        disk.sync_dir(&self.0.folder.path)?;
+        disk.sync_dir(&self.repair.dir.path)?;
         Ok(())
     }
 
     fn aside(&self, begun: &RecoveryRecord) -> std::path::PathBuf {
-        self.0.folder.path.join(format!("{PREFIX}{:016x}", begun.old_node))
+        self.repair.dir.path.join(format!("{PREFIX}{:016x}", begun.old_node))
     }
 
     /// Opens the log and the store. Fails if the store lacks entries that were already truncated from the
     /// log.
-    fn open(&self, names: LogIdentity) -> Result<(Recovered, Store), RepairError> {
-        let folder = &self.0.folder;
-        let opened = Log::open(boot::log_folder(folder), self.0.config.log(), names);
+    fn open(&self, log_identity: LogIdentity) -> Result<(Recovered, Store), RepairError> {
+        let dir = &self.repair.dir;
+        let opened = Log::open(boot::log_folder(dir), self.repair.config.log(), log_identity);
         let (_, mut recovered) = opened.map_err(BootError::from)?;
-        self.0.verify_store()?;
-        let store = self.0.open_store()?;
+        self.repair.verify_store()?;
+        let store = self.repair.open_store()?;
         let applied = Index(store.applied_index());
-        boot::reset_log_to_installed_snapshot(folder, applied, &mut recovered)?;
+        boot::reset_log_to_installed_snapshot(dir, applied, &mut recovered)?;
         Ok((recovered, store))
     }
 
     /// Builds the report for an interrupted recovery, from the state that was recorded when it started.
-    fn left_of(&self, begun: &RecoveryRecord) -> Recovery {
+    fn report_unfinished(&self, begun: &RecoveryRecord) -> Recovery {
         Recovery {
             old_cluster: ClusterId(begun.old_cluster),
             old_node: NodeId(begun.old_node),
@@ -435,14 +461,15 @@ impl RecoveryJob<'_> {
         }
     }
 
-    fn done(&self, begun: &RecoveryRecord) -> Recovery {
-        let jump = begun.jump.map_or((0, 0, 0), |jump| (jump.term, jump.applied_index, jump.revision));
+    /// Builds the report for a finished recovery, which describes the new cluster's log.
+    fn report_finished(&self, begun: &RecoveryRecord) -> Recovery {
+        let jump = begun.jump.unwrap_or(JumpRecord { applied_index: 0, revision: 0, term: 0 });
         Recovery {
             old_cluster: ClusterId(begun.old_cluster),
             old_node: NodeId(begun.old_node),
             slot: begun.successor.slot,
-            last: (Term(jump.0), Index(jump.1)),
-            revision: jump.2,
+            last: (Term(jump.term), Index(jump.applied_index)),
+            revision: jump.revision,
             voters: vec![NodeId(begun.successor.new_node)],
             outgoing: Vec::new(),
             others: Vec::new(),
@@ -463,9 +490,9 @@ fn revision_jump(store: &Store) -> Result<RevisionJump, RepairError> {
 
 /// Returns the last membership in the log, whether or not it is committed.
 fn last_membership(recovered: &Recovered) -> Result<(Membership, Directory), RepairError> {
-    let entries = recovered.entries.iter().rev();
-    let last = entries.filter(|entry| entry.kind == EntryKind::Membership).map(|entry| &entry.data).next();
-    let encoded = last.unwrap_or(&recovered.start.membership);
+    let last = recovered.entries.iter().rfind(|entry| entry.kind == EntryKind::Membership);
+    let encoded = last.map_or(&recovered.start.membership, |entry| &entry.data);
+
     let damaged = |error: &dyn fmt::Display| {
         RepairError::Rejected(format!("the membership in the log is damaged: {error}"))
     };

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! the backup         verified completely before anything is written
-//! restoring.json     records the backup's header, the new IDs and the revision jump; while it exists, no node starts
+//! restoring.json     records the backup's header, the new IDs and the jump; no node starts while it exists
 //! store              the backup is installed, then the revision jump; both are made durable
 //! log                created; starts after the revision jump, with a single-node membership
 //! identity.json      written with the new IDs
@@ -19,12 +19,13 @@
 //! rows ([`Source`]).
 
 use super::etcd_file::{EtcdFile, EtcdReport};
-use super::past::{Past, RewindReport};
+use super::past::{BackupAtRevision, RewindReport};
 use super::successor::{JumpRecord, RepairDir, Successor};
 use super::{RepairError, authentication, backup_file, clock, kept_history, now_ms};
 use crate::config::Config;
+use crate::data_dir::identity::{self, Identity};
 use crate::data_dir::repair_work::{self, RESTORE, ScratchDir, unfinished_command};
-use crate::data_dir::{DataDirLock, cluster_key, identity};
+use crate::data_dir::{DataDirLock, cluster_key};
 use balsa_backup::Ancestry;
 use balsa_backup::archive::read_start;
 use balsa_engine::status::ClusterId;
@@ -127,6 +128,7 @@ impl Restoration {
             #[serde(skip_serializing_if = "Option::is_none")]
             history_warning: Option<String>,
         }
+
         let response = RestorationAnswer {
             backup: self.backup.clone(),
             bytes: self.bytes,
@@ -151,6 +153,7 @@ impl fmt::Display for Restoration {
                 writeln!(f, "skipped       newer backups that are damaged: {skipped}")?;
             }
         }
+
         if let Some(etcd) = etcd {
             write!(f, "{etcd}")?;
         } else {
@@ -163,6 +166,7 @@ impl fmt::Display for Restoration {
             writeln!(f, "digest        {}", backup.digest)?;
             writeln!(f, "undamaged     {bytes} bytes")?;
         }
+
         if let Some(rewound) = rewound {
             writeln!(f, "rewound to    {}", rewound.text)?;
         }
@@ -173,6 +177,7 @@ impl fmt::Display for Restoration {
         if let Some(warning) = &self.history_warning {
             writeln!(f, "history       {warning}")?;
         }
+
         match new {
             Some((cluster, node)) => write!(
                 f,
@@ -223,10 +228,10 @@ fn next_step(completed: CompletedSteps) -> RestoreStep {
 /// begin fails.
 pub fn announce_restore(config: &Config) -> Result<(), RepairError> {
     let _lock = DataDirLock::try_take(&config.data)?;
-    let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
-    repair_work::end_initial_restore(&folder)?;
+    let dir = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
+    repair_work::end_initial_restore(&dir)?;
     check_restore_target(config)?;
-    Ok(repair_work::expect_restore(&folder)?)
+    Ok(repair_work::expect_restore(&dir)?)
 }
 
 /// Restores a backup from a regular file, which is read twice: once to verify it and once to install it.
@@ -239,120 +244,128 @@ pub(super) fn restore_file(
 ) -> Result<Restoration, RepairError> {
     // Opening an etcd snapshot creates a missing data directory temporarily.
     let has_directory = config.data.exists();
-    let (source, tokens) = (Source::open(config, file, options.authentication)?, options.tokens);
-    let past = match (options.rewind_to, &source) {
-        (None, _) => None,
-        (moment, Source::Backup(..)) => {
-            Some(Past::open(file, origin.as_ref(), moment, "", make_scratch(config)?)?)
-        }
-        (_, Source::Etcd(_)) => {
-            return Err(RepairError::Rejected("--rewind-to does not work with an etcd snapshot".into()));
-        }
-    };
-    let rewound = past.as_ref().map(Past::report).transpose()?;
-    let mut ancestry = Ancestry::default();
-    let mut history_warning = None;
-    let clock_warning;
-    let (backup, bytes, token_owners, etcd) = match &source {
-        Source::Backup(file, _) => {
-            let mut sink = SnapshotSink::checking();
-            let verified = backup_file::read_into(file, &mut sink)?;
-            let token_owners = match tokens {
-                Tokens::Kept => truncate_names(sink.token_owners()),
-                Tokens::Dropped => Vec::new(),
-            };
-            clock_warning = clock::warning(&verified.position, origin.as_ref().map(|origin| origin.time_ms));
-            history_warning = kept_history::warning(sink.kept_prefixes());
-            ancestry = verified.child(origin);
-            // After a rewind, only the old cluster's backups have the later writes.
-            if let Some((origin, past)) = ancestry.origins.last_mut().zip(past.as_ref())
-                && past.revision < origin.revision
-            {
-                (origin.revision, origin.skipped_ms) = (past.revision, Vec::new());
-            }
-            (verified.header, verified.bytes, token_owners, None)
-        }
-        Source::Etcd(etcd) => {
-            clock_warning = clock::warning(&Position::default(), None);
-            (etcd.header(), etcd.report.summary.checksum.bytes, Vec::new(), Some(etcd.report.clone()))
-        }
-    };
-    let to = revision_jump(&backup)?;
-    let found = Restoration {
-        source: None,
-        backup,
-        bytes,
-        token_owners,
-        etcd,
-        rewound,
-        new_revision: to.revision,
-        new: None,
-        clock_warning,
-        history_warning,
-    };
+    let source = Source::open(config, file, options.authentication)?;
+    let past = source.open_at(config, options.rewind_to, origin.as_ref())?;
+    let plan = RestorePlan::new(&source, past.as_ref(), origin, options.tokens)?;
     if !confirmed && !has_directory {
-        return Ok(found);
+        // Taking the lock would create the directory, which a dry run must not leave behind.
+        return Ok(plan.report);
     }
+
     let _lock = DataDirLock::try_take(&config.data)?;
-    let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
-    let work = RestoreJob { dir: RepairDir { config, folder, file: RESTORE }, source, past };
-    match work.dir.begun::<RestoreRecord>()? {
-        None => {
-            require_blank(&work.dir)?;
+    let dir = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
+    let job = RestoreJob { repair: RepairDir { config, dir, file: RESTORE }, source, past };
+
+    // Resume the restore that the directory records, or record a new one.
+    let RestorePlan { report, ancestry, jump } = plan;
+    match job.repair.begun::<RestoreRecord>()? {
+        Some(begun) => {
+            job.check_is_same_restore(&begun, &report.backup, options.tokens)?;
             if !confirmed {
-                return Ok(found);
+                return Err(RepairError::Rejected(
+                    "a restore into this data directory has not finished: add --yes to finish it".into(),
+                ));
             }
-            work.begin(&found.backup, ancestry, to, tokens)?;
+            job.renew_jump(begun, jump)?;
         }
-        Some(begun) if begun.authentication != work.source.authentication() => {
-            return Err(RepairError::Rejected(
-                "a restore into this data directory has not finished, and was started with a different --auth: finish it the same way"
-                    .into(),
-            ));
-        }
-        Some(begun) if begun.backup != found.backup => {
-            return Err(RepairError::Rejected(format!(
-                "a restore of another backup into this data directory has not finished (cluster {}, revision \
-                 {}): finish that one first, or empty the directory",
-                begun.backup.cluster, begun.backup.revision
-            )));
-        }
-        Some(begun) if begun.tokens != tokens => {
-            return Err(RepairError::Rejected(format!(
-                "a restore into this data directory has not finished, and was started {} --without-tokens: finish it the same way",
-                if tokens == Tokens::Kept { "with" } else { "without" }
-            )));
-        }
-        Some(begun) if begun.rewound_to != work.rewound_to() => {
-            let how = begun
-                .rewound_to
-                .map_or("without --rewind-to".to_owned(), |to| format!("with --rewind-to {to}"));
-            return Err(RepairError::Rejected(format!(
-                "a restore into this data directory has not finished: finish it {how}"
-            )));
-        }
-        Some(_) if !confirmed => {
-            return Err(RepairError::Rejected(
-                "a restore into this data directory has not finished: add --yes to finish it".into(),
-            ));
-        }
-        // Another cluster may have been restored since the interruption, so the starting point is computed
-        // again.
-        Some(begun) if !work.dir.has_log()? && to.applied_index > begun.jump.applied_index => {
-            work.dir.record(&RestoreRecord { jump: JumpRecord::new(to, FIRST_TERM), ..begun })?;
-        }
-        Some(_) => {}
-    }
-    while let Some(begun) = work.dir.begun::<RestoreRecord>()? {
-        if work.take_step(&begun)? == RestoreStep::End {
-            return Ok(Restoration {
-                new_revision: begun.jump.revision,
-                new: Some(begun.successor.names()),
-                ..found
-            });
+        None => {
+            require_blank(&job.repair)?;
+            if !confirmed {
+                return Ok(report);
+            }
+            job.begin(&report.backup, ancestry, jump, options.tokens)?;
         }
     }
-    Err(RepairError::Rejected(format!("{RESTORE} disappeared during the restore")))
+
+    let finished = job.finish()?;
+    Ok(Restoration { new_revision: finished.jump.revision, new: Some(finished.successor.names()), ..report })
+}
+
+/// The result of verifying a restore's source: everything that is known before the data directory changes.
+struct RestorePlan {
+    /// The report of a dry run.
+    report: Restoration,
+    /// The new cluster's ancestry.
+    ancestry: Ancestry,
+    /// The log index and the revision at which the new cluster starts.
+    jump: RevisionJump,
+}
+
+impl RestorePlan {
+    fn new(
+        source: &Source<'_>,
+        past: Option<&BackupAtRevision>,
+        origin: Option<Origin>,
+        tokens: Tokens,
+    ) -> Result<RestorePlan, RepairError> {
+        match source {
+            Source::Backup(file, _) => RestorePlan::for_backup(file, past, origin, tokens),
+            Source::Etcd(etcd) => RestorePlan::for_etcd(etcd),
+        }
+    }
+
+    /// Reads and verifies a whole backup, without storing it.
+    fn for_backup(
+        file: &Path,
+        past: Option<&BackupAtRevision>,
+        origin: Option<Origin>,
+        tokens: Tokens,
+    ) -> Result<RestorePlan, RepairError> {
+        let rewound = past.map(BackupAtRevision::report).transpose()?;
+        let mut sink = SnapshotSink::checking();
+        let verified = backup_file::read_into(file, &mut sink)?;
+
+        let token_owners = match tokens {
+            Tokens::Kept => truncate_names(sink.token_owners()),
+            Tokens::Dropped => Vec::new(),
+        };
+        let clock_warning = clock::warning(&verified.position, origin.as_ref().map(|origin| origin.time_ms));
+        let history_warning = kept_history::warning(sink.kept_prefixes());
+
+        // After a rewind, only the old cluster's backups have the later writes.
+        let mut ancestry = verified.child(origin);
+        if let Some((origin, past)) = ancestry.origins.last_mut().zip(past)
+            && past.revision < origin.revision
+        {
+            origin.revision = past.revision;
+            origin.skipped_ms = Vec::new();
+        }
+
+        let jump = revision_jump(&verified.header)?;
+        let report = Restoration {
+            source: None,
+            backup: verified.header,
+            bytes: verified.bytes,
+            token_owners,
+            etcd: None,
+            rewound,
+            new_revision: jump.revision,
+            new: None,
+            clock_warning,
+            history_warning,
+        };
+        Ok(RestorePlan { report, ancestry, jump })
+    }
+
+    /// Describes an etcd snapshot, which was verified when it was opened.
+    fn for_etcd(etcd: &EtcdFile) -> Result<RestorePlan, RepairError> {
+        let clock_warning = clock::warning(&Position::default(), None);
+        let backup = etcd.header();
+        let jump = revision_jump(&backup)?;
+        let report = Restoration {
+            source: None,
+            backup,
+            bytes: etcd.report.summary.checksum.bytes,
+            token_owners: Vec::new(),
+            etcd: Some(etcd.report.clone()),
+            rewound: None,
+            new_revision: jump.revision,
+            new: None,
+            clock_warning,
+            history_warning: None,
+        };
+        Ok(RestorePlan { report, ancestry: Ancestry::default(), jump })
+    }
 }
 
 /// Returns the log index and the revision at which a cluster that is restored from `backup` starts.
@@ -364,23 +377,26 @@ pub(super) fn revision_jump(backup: &Header) -> Result<RevisionJump, RepairError
 
 /// Fails unless the data directory is empty or contains an interrupted restore.
 pub(super) fn check_restore_target(config: &Config) -> Result<(), RepairError> {
-    let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
-    let dir = RepairDir { config, folder, file: RESTORE };
-    match dir.begun::<RestoreRecord>()? {
+    let dir = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
+    let repair = RepairDir { config, dir, file: RESTORE };
+    match repair.begun::<RestoreRecord>()? {
         Some(_) => Ok(()),
-        None => require_blank(&dir),
+        None => require_blank(&repair),
     }
 }
 
-fn require_blank(dir: &RepairDir<'_>) -> Result<(), RepairError> {
-    let DiskDir { disk, path } = &dir.folder;
+fn require_blank(repair: &RepairDir<'_>) -> Result<(), RepairError> {
+    let DiskDir { disk, path } = &repair.dir;
     // A node that has only waited for a bootstrap has never voted, so its identity can be replaced.
-    let blank = identity::load(&dir.folder)?
-        .is_none_or(|own| own.is_joining() || !(own.initial_members.is_empty() || own.begun || own.removed))
-        && !dir.has_log()?
+    let is_replaceable = |own: Identity| {
+        let has_only_agreed = !own.initial_members.is_empty() && !own.begun && !own.removed;
+        own.is_joining() || has_only_agreed
+    };
+    let is_blank = identity::load(&repair.dir)?.is_none_or(is_replaceable)
+        && !repair.has_log()?
         && !disk.exists(&path.join("state"))?
-        && unfinished_command(&dir.folder)?.is_none();
-    if blank {
+        && unfinished_command(&repair.dir)?.is_none();
+    if is_blank {
         return Ok(());
     }
     Err(RepairError::Rejected(
@@ -407,15 +423,35 @@ impl<'a> Source<'a> {
         let unreadable = |error| RepairError::BackupFile { path: path.display().to_string(), error };
         let file = File::open(path).map_err(unreadable)?;
         if is_snapshot(&read_start(&file).map_err(unreadable)?) {
-            return Ok(Source::Etcd(Box::new(EtcdFile::open(file, config, chosen, || {
-                make_scratch(config)
-            })?)));
+            let etcd = EtcdFile::open(file, config, chosen, || make_scratch(config))?;
+            return Ok(Source::Etcd(Box::new(etcd)));
         }
+
         match chosen {
             None | Some(Authentication::Required) => Ok(Source::Backup(path, chosen)),
             Some(Authentication::Disabled) => Err(RepairError::Rejected(
                 "--auth disabled is only for etcd snapshots, and this file is not one. A Balsa backup contains its own roles".into(),
             )),
+        }
+    }
+
+    /// Opens the source at the `moment` that the restore rewinds to, if there is one.
+    fn open_at(
+        &self,
+        config: &Config,
+        moment: Option<Moment>,
+        origin: Option<&Origin>,
+    ) -> Result<Option<BackupAtRevision>, RepairError> {
+        if moment.is_none() {
+            return Ok(None);
+        }
+        match self {
+            Source::Backup(file, _) => {
+                BackupAtRevision::open(file, origin, moment, "", make_scratch(config)?).map(Some)
+            }
+            Source::Etcd(_) => {
+                Err(RepairError::Rejected("--rewind-to does not work with an etcd snapshot".into()))
+            }
         }
     }
 
@@ -431,17 +467,19 @@ impl<'a> Source<'a> {
         &self,
         store: &Store,
         begun: &RestoreRecord,
-        past: Option<&Past>,
+        past: Option<&BackupAtRevision>,
     ) -> Result<StagedSnapshot, RepairError> {
         let file = match self {
             Source::Backup(file, _) => file,
             Source::Etcd(etcd) => return etcd.stage(store, begun.tokens == Tokens::Kept),
         };
+
         let sink = store.begin_install()?;
         let mut sink = match begun.tokens {
             Tokens::Kept => sink,
             Tokens::Dropped => sink.without_tokens(),
         };
+
         if let Some(past) = past {
             return Ok(past.view.rewind(past.revision, sink)?.0);
         }
@@ -462,14 +500,16 @@ fn make_scratch(config: &Config) -> Result<ScratchDir, RepairError> {
     Ok(ScratchDir::create(&config.data)?)
 }
 
+/// The steps of a restore into one data directory.
 struct RestoreJob<'a> {
-    dir: RepairDir<'a>,
+    repair: RepairDir<'a>,
     source: Source<'a>,
     /// The opened backup, if the restore rewinds its keys.
-    past: Option<Past>,
+    past: Option<BackupAtRevision>,
 }
 
 impl RestoreJob<'_> {
+    /// Records the start of the restore. From then on, no node starts in the directory.
     fn begin(
         &self,
         backup: &Header,
@@ -477,7 +517,7 @@ impl RestoreJob<'_> {
         to: RevisionJump,
         tokens: Tokens,
     ) -> Result<(), RepairError> {
-        let config = self.dir.config;
+        let config = self.repair.config;
         let successor = Successor::mint(
             config.bootstrap_slot(),
             config.peer_address(),
@@ -486,7 +526,7 @@ impl RestoreJob<'_> {
         );
         let jump = JumpRecord::new(to, FIRST_TERM);
         let authentication = self.source.authentication();
-        self.dir.record(&RestoreRecord {
+        self.repair.record(&RestoreRecord {
             backup: backup.clone(),
             successor,
             jump,
@@ -496,18 +536,76 @@ impl RestoreJob<'_> {
         })
     }
 
+    /// Fails unless the interrupted restore `begun` has the same source and options as this one.
+    fn check_is_same_restore(
+        &self,
+        begun: &RestoreRecord,
+        backup: &Header,
+        tokens: Tokens,
+    ) -> Result<(), RepairError> {
+        if begun.authentication != self.source.authentication() {
+            return Err(RepairError::Rejected(
+                "a restore into this data directory has not finished, and was started with a different --auth: finish it the same way"
+                    .into(),
+            ));
+        }
+        if begun.backup != *backup {
+            return Err(RepairError::Rejected(format!(
+                "a restore of another backup into this data directory has not finished (cluster {}, revision \
+                 {}): finish that one first, or empty the directory",
+                begun.backup.cluster, begun.backup.revision
+            )));
+        }
+
+        if begun.tokens != tokens {
+            return Err(RepairError::Rejected(format!(
+                "a restore into this data directory has not finished, and was started {} --without-tokens: finish it the same way",
+                if tokens == Tokens::Kept { "with" } else { "without" }
+            )));
+        }
+        if begun.rewound_to != self.rewound_to() {
+            let how = begun
+                .rewound_to
+                .map_or("without --rewind-to".to_owned(), |to| format!("with --rewind-to {to}"));
+            return Err(RepairError::Rejected(format!(
+                "a restore into this data directory has not finished: finish it {how}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Raises the starting point of an interrupted restore to `to`, because another cluster may have been
+    /// restored since. The starting point is final once the log exists.
+    fn renew_jump(&self, begun: RestoreRecord, to: RevisionJump) -> Result<(), RepairError> {
+        if !self.repair.has_log()? && to.applied_index > begun.jump.applied_index {
+            self.repair.record(&RestoreRecord { jump: JumpRecord::new(to, FIRST_TERM), ..begun })?;
+        }
+        Ok(())
+    }
+
+    /// Takes the remaining steps, and returns the record of the finished restore.
+    fn finish(&self) -> Result<RestoreRecord, RepairError> {
+        while let Some(begun) = self.repair.begun::<RestoreRecord>()? {
+            if self.take_step(&begun)? == RestoreStep::End {
+                return Ok(begun);
+            }
+        }
+        Err(RepairError::Rejected(format!("{RESTORE} disappeared during the restore")))
+    }
+
     fn rewound_to(&self) -> Option<u64> {
         self.past.as_ref().map(|past| past.revision)
     }
 
     fn completed(&self, begun: &RestoreRecord) -> Result<CompletedSteps, RepairError> {
-        let (dir, successor) = (&self.dir, &begun.successor);
-        let jumped = successor.has_jumped(dir, begun.jump)?;
+        let repair = &self.repair;
+        let successor = &begun.successor;
+        let jumped = successor.has_jumped(repair, begun.jump)?;
         Ok(CompletedSteps {
-            installed: dir.open_store()?.applied_index() >= begun.backup.index,
+            installed: repair.open_store()?.applied_index() >= begun.backup.index,
             jumped,
-            has_log: dir.has_log()?,
-            named: successor.is_named(dir)?,
+            has_log: repair.has_log()?,
+            named: successor.is_named(repair)?,
         })
     }
 
@@ -516,11 +614,11 @@ impl RestoreJob<'_> {
         match step {
             RestoreStep::Install => self.install(begun)?,
             RestoreStep::RevisionJump => self.jump(begun)?,
-            RestoreStep::MakeLog => begun.successor.make_log(&self.dir, begun.jump)?,
-            RestoreStep::Name => begun.successor.name(&self.dir)?,
+            RestoreStep::MakeLog => begun.successor.make_log(&self.repair, begun.jump)?,
+            RestoreStep::Name => begun.successor.name(&self.repair)?,
             RestoreStep::End => {
-                repair_work::end_expected_restore(&self.dir.folder)?;
-                self.dir.forget()?;
+                repair_work::end_expected_restore(&self.repair.dir)?;
+                self.repair.forget()?;
             }
         }
         Ok(step)
@@ -530,16 +628,16 @@ impl RestoreJob<'_> {
         if begun.authentication == Some(Authentication::Required) {
             // Reject peers without the cluster key from the first start, as a cluster that is bootstrapped
             // with a key does.
-            cluster_key::close(&self.dir.folder)?;
+            cluster_key::close(&self.repair.dir)?;
         }
-        let mut store = self.dir.open_store()?;
+        let mut store = self.repair.open_store()?;
         let staged = self.source.stage(&store, begun, self.past.as_ref())?;
         Ok(store.install_snapshot(staged)?)
     }
 
     /// Enables authentication if the user chose it, and advances the store. One flush makes both durable.
     fn jump(&self, begun: &RestoreRecord) -> Result<(), RepairError> {
-        let mut store = self.dir.open_store()?;
+        let mut store = self.repair.open_store()?;
         if let Source::Backup(_, Some(Authentication::Required)) = self.source {
             authentication::enable(&mut store)?;
         }

@@ -19,16 +19,17 @@ use std::sync::Arc;
 /// `None` if there is no member's data. Without `confirmed`, changes nothing.
 pub fn set_aside(path: &Path, confirmed: bool) -> Result<Option<PathBuf>, RepairError> {
     let _lock = DataDirLock::try_take(path)?;
-    let folder = DiskDir { disk: Arc::new(RealDisk), path: path.to_owned() };
-    if unfinished_command(&folder)? == Some("restore") {
+    let dir = DiskDir { disk: Arc::new(RealDisk), path: path.to_owned() };
+    if unfinished_command(&dir)? == Some("restore") {
         return Err(RepairError::Rejected(
             "a restore into this data directory has not finished: finish it with `balsa-node restore --yes`, or \
              empty the directory"
                 .to_owned(),
         ));
     }
-    let Some(own) = identity::load(&folder)? else {
-        return match balsa_log::Log::exists(&boot::log_folder(&folder)) {
+
+    let Some(own) = identity::load(&dir)? else {
+        return match balsa_log::Log::exists(&boot::log_folder(&dir)) {
             Ok(false) => Ok(None),
             _ => Err(RepairError::Rejected(
                 "this data directory holds a log but no identity.json: move it away by hand".to_owned(),
@@ -38,24 +39,28 @@ pub fn set_aside(path: &Path, confirmed: bool) -> Result<Option<PathBuf>, Repair
     if own.is_joining() {
         return Ok(None);
     }
-    let kept = removal::kept_in(&folder, own.node)?;
+
+    let kept = removal::kept_in(&dir, own.node)?;
     if !confirmed {
         return Ok(Some(kept.path));
     }
+
     // Mark the node's identity as removed before moving its data, so that the identity is never used again
     // even if `set-aside` is interrupted.
     let own = Identity { removed: true, ..own };
-    identity::save(&folder, &own)?;
-    if unfinished_command(&folder)?.is_some() {
+    identity::save(&dir, &own)?;
+    if unfinished_command(&dir)?.is_some() {
         // Setting data aside also abandons an unfinished recovery. Move the recovery's record before the
         // data, so that the recovery cannot be resumed in a directory whose data is gone.
-        folder.disk.create_dir_all(&kept.path)?;
-        folder.disk.rename(&path.join(RECOVERY), &kept.path.join(RECOVERY))?;
-        folder.disk.sync_dir(&kept.path)?;
-        folder.disk.sync_dir(path)?;
+        dir.disk.create_dir_all(&kept.path)?;
+        dir.disk.rename(&path.join(RECOVERY), &kept.path.join(RECOVERY))?;
+        dir.disk.sync_dir(&kept.path)?;
+        dir.disk.sync_dir(path)?;
     }
-    removal::move_data(&folder, &own)?;
-    identity::save(&folder, &Identity::without_bootstrap(None, NodeId(random_id()), None))?;
+
+    removal::move_data(&dir, &own)?;
+    // The new identity has no cluster ID, because the node may have to join a recovered cluster.
+    identity::save(&dir, &Identity::without_bootstrap(None, NodeId(random_id()), None))?;
     Ok(Some(kept.path))
 }
 

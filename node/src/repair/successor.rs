@@ -82,13 +82,13 @@ impl Successor {
     }
 
     /// Returns whether the store has already advanced to the new cluster's starting log index (`jump`).
-    pub(super) fn has_jumped(&self, dir: &RepairDir<'_>, jump: JumpRecord) -> Result<bool, RepairError> {
-        Ok(dir.open_store()?.applied_index() == jump.applied_index)
+    pub(super) fn has_jumped(&self, repair: &RepairDir<'_>, jump: JumpRecord) -> Result<bool, RepairError> {
+        Ok(repair.open_store()?.applied_index() == jump.applied_index)
     }
 
     /// Creates an empty log that starts at the new cluster's starting index (`jump`), with this node as the
     /// only voter.
-    pub(super) fn make_log(&self, dir: &RepairDir<'_>, jump: JumpRecord) -> Result<(), RepairError> {
+    pub(super) fn make_log(&self, repair: &RepairDir<'_>, jump: JumpRecord) -> Result<(), RepairError> {
         let mut directory = Directory {
             ancestors: self.ancestry.ancestors.clone(),
             origins: self.ancestry.encode_origins().into(),
@@ -103,40 +103,41 @@ impl Successor {
         });
         let voters = [NodeId(self.new_node)].into();
         let membership = Membership { voters, context: directory.to_context(), ..Membership::default() };
+
         let start = SnapshotMeta {
             index: Index(jump.applied_index),
             term: Term(jump.term),
             membership: Arc::new(membership),
         };
-        let names = LogIdentity { cluster: self.new_cluster, node: self.new_node };
-        boot::create_after(&dir.folder, dir.config.log(), names, &start)?;
+        let log_identity = LogIdentity { cluster: self.new_cluster, node: self.new_node };
+        boot::create_after(&repair.dir, repair.config.log(), log_identity, &start)?;
         Ok(())
     }
 
     /// Returns whether the identity file already holds the new node ID.
-    pub(super) fn is_named(&self, dir: &RepairDir<'_>) -> Result<bool, RepairError> {
-        Ok(identity::load(&dir.folder)?.is_some_and(|own| own.node.0 == self.new_node))
+    pub(super) fn is_named(&self, repair: &RepairDir<'_>) -> Result<bool, RepairError> {
+        Ok(identity::load(&repair.dir)?.is_some_and(|own| own.node.0 == self.new_node))
     }
 
     /// Writes the new cluster ID and node ID to the identity file.
-    pub(super) fn name(&self, dir: &RepairDir<'_>) -> Result<(), RepairError> {
+    pub(super) fn name(&self, repair: &RepairDir<'_>) -> Result<(), RepairError> {
         let (cluster, node) = self.names();
         let own = Identity::without_bootstrap(Some(cluster), node, Some(self.slot));
-        Ok(identity::save(&dir.folder, &own)?)
+        Ok(identity::save(&repair.dir, &own)?)
     }
 }
 
 /// A data directory under repair, and the name of its progress file. No node starts while that file exists.
 pub(super) struct RepairDir<'a> {
     pub(super) config: &'a Config,
-    pub(super) folder: DiskDir,
+    pub(super) dir: DiskDir,
     pub(super) file: &'static str,
 }
 
 impl RepairDir<'_> {
     /// Reads the repair's progress file. Returns `None` if no repair is in progress.
     pub(super) fn begun<T: DeserializeOwned>(&self) -> Result<Option<T>, RepairError> {
-        let Some(bytes) = durable_file::read(&self.folder, self.file)? else { return Ok(None) };
+        let Some(bytes) = durable_file::read(&self.dir, self.file)? else { return Ok(None) };
         let damaged = |error| RepairError::Rejected(format!("{} is damaged: {error}", self.file));
         serde_json::from_slice(&bytes).map(Some).map_err(damaged)
     }
@@ -144,30 +145,30 @@ impl RepairDir<'_> {
     /// Writes the repair's progress file atomically and durably.
     pub(super) fn record<T: Serialize>(&self, begun: &T) -> Result<(), RepairError> {
         let bytes = serde_json::to_vec(begun).map_err(std::io::Error::other)?;
-        Ok(durable_file::write(&self.folder, self.file, &bytes)?)
+        Ok(durable_file::write(&self.dir, self.file, &bytes)?)
     }
 
     /// Deletes the progress file, which completes the repair.
     pub(super) fn forget(&self) -> Result<(), RepairError> {
-        self.folder.disk.remove(&self.folder.path.join(self.file))?;
-        Ok(self.folder.disk.sync_dir(&self.folder.path)?)
+        self.dir.disk.remove(&self.dir.path.join(self.file))?;
+        Ok(self.dir.disk.sync_dir(&self.dir.path)?)
     }
 
     pub(super) fn has_log(&self) -> Result<bool, RepairError> {
-        Ok(Log::exists(&boot::log_folder(&self.folder)).map_err(BootError::from)?)
+        Ok(Log::exists(&boot::log_folder(&self.dir)).map_err(BootError::from)?)
     }
 
     /// Fails if a file of the store is damaged, unless the scrub is off. The new cluster would have no intact
     /// copy.
     pub(super) fn verify_store(&self) -> Result<(), StoreError> {
         if self.config.row_store().scrub_interval.is_some() {
-            DiskRows::open(&self.folder.path.join("state"))?.verify()?;
+            DiskRows::open(&self.dir.path.join("state"))?.verify()?;
         }
         Ok(())
     }
 
     pub(super) fn open_store(&self) -> Result<Store, RepairError> {
-        let engine = DiskRows::open(&self.folder.path.join("state")).map_err(StoreError::from)?;
-        Ok(Store::open(Arc::new(engine), self.config.store())?)
+        let rows = DiskRows::open(&self.dir.path.join("state")).map_err(StoreError::from)?;
+        Ok(Store::open(Arc::new(rows), self.config.store())?)
     }
 }

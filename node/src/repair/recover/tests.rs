@@ -74,8 +74,8 @@ fn member(home: &Path) {
 
 /// Records the start of a recovery in the data directory of `config`, without running any step.
 fn begun(config: &Config) -> RecoveryJob<'_> {
-    let work = RecoveryJob(RepairDir { config, folder: folder(&config.data), file: RECOVERY });
-    let (found, successor) = work.look().unwrap();
+    let work = RecoveryJob { repair: RepairDir { config, dir: folder(&config.data), file: RECOVERY } };
+    let (found, successor) = work.inspect().unwrap();
     work.begin(&found, successor, None).unwrap();
     work
 }
@@ -178,9 +178,9 @@ fn an_interrupted_recovery_can_be_set_aside() {
             work.take_step(&begun).unwrap();
         }
         assert!(crate::repair::set_aside(home.path(), true).unwrap().is_some());
-        assert_eq!(unfinished_command(&work.0.folder).unwrap(), None, "after {cut} steps");
-        assert!(identity::load(&work.0.folder).unwrap().is_some_and(|own| own.is_joining()));
-        assert!(!work.0.has_log().unwrap() && !home.path().join("state").exists(), "after {cut} steps");
+        assert_eq!(unfinished_command(&work.repair.dir).unwrap(), None, "after {cut} steps");
+        assert!(identity::load(&work.repair.dir).unwrap().is_some_and(|own| own.is_joining()));
+        assert!(!work.repair.has_log().unwrap() && !home.path().join("state").exists(), "after {cut} steps");
         assert!(matches!(recover(&config, false, None), Err(RepairError::Nothing(_))));
     }
 }
@@ -206,7 +206,7 @@ fn resumes_after_any_step_with_the_same_identity() {
         }
         let begun = work.begun().unwrap().unwrap();
         assert!(
-            unfinished_command(&work.0.folder).unwrap().is_some(),
+            unfinished_command(&work.repair.dir).unwrap().is_some(),
             "no node may start on it after {cut} steps"
         );
         let told = recover(&config, false, None).unwrap_err();

@@ -237,7 +237,8 @@ fn resumes_after_any_step_with_the_same_snapshot_and_choice() {
         let backup = restore(config, &setup.file, REQUIRED, false).unwrap().backup;
         let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
         let source = Source::open(config, &setup.file, REQUIRED.authentication).unwrap();
-        let work = RestoreJob { dir: RepairDir { config, folder, file: RESTORE }, source, past: None };
+        let work =
+            RestoreJob { repair: RepairDir { config, dir: folder, file: RESTORE }, source, past: None };
         work.begin(
             &backup,
             Ancestry::default(),
@@ -245,7 +246,7 @@ fn resumes_after_any_step_with_the_same_snapshot_and_choice() {
             Tokens::Kept,
         )
         .unwrap();
-        let begun = work.dir.begun::<RestoreRecord>().unwrap().unwrap();
+        let begun = work.repair.begun::<RestoreRecord>().unwrap().unwrap();
         for _ in 0..steps {
             work.take_step(&begun).unwrap();
         }

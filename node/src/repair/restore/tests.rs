@@ -127,7 +127,7 @@ fn resumes_after_any_step_with_the_same_identity() {
         let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
         std::fs::create_dir(&config.data).unwrap();
         let work = RestoreJob {
-            dir: RepairDir { config: &config, folder, file: RESTORE },
+            repair: RepairDir { config: &config, dir: folder, file: RESTORE },
             source: Source::Backup(&file, None),
             past: None,
         };
@@ -140,11 +140,11 @@ fn resumes_after_any_step_with_the_same_identity() {
         )
         .unwrap();
         for step in &steps[..cut] {
-            let begun = work.dir.begun::<RestoreRecord>().unwrap().unwrap();
+            let begun = work.repair.begun::<RestoreRecord>().unwrap().unwrap();
             assert_eq!(work.take_step(&begun).unwrap(), *step);
         }
-        let begun = work.dir.begun::<RestoreRecord>().unwrap().unwrap();
-        assert_eq!(unfinished_command(&work.dir.folder).unwrap(), Some("restore"), "after {cut} steps");
+        let begun = work.repair.begun::<RestoreRecord>().unwrap().unwrap();
+        assert_eq!(unfinished_command(&work.repair.dir).unwrap(), Some("restore"), "after {cut} steps");
         assert!(
             restore(&config, &file, RestoreOptions::default(), false)
                 .unwrap_err()
@@ -164,7 +164,7 @@ fn an_interrupted_restore_rejects_a_different_backup() {
     let folder = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
     std::fs::create_dir(&config.data).unwrap();
     let work = RestoreJob {
-        dir: RepairDir { config: &config, folder, file: RESTORE },
+        repair: RepairDir { config: &config, dir: folder, file: RESTORE },
         source: Source::Backup(&file, None),
         past: None,
     };
