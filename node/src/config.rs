@@ -459,13 +459,13 @@ impl FromStr for Roles {
 pub struct InitialPeers(pub Vec<(u32, String)>);
 
 impl InitialPeers {
-    /// Returns a copy in which addresses without a port have the port `missing`.
-    fn with_port(&self, missing: u16) -> Result<InitialPeers, String> {
+    /// Returns a copy in which addresses without a port have the port `default_port`.
+    fn with_port(&self, default_port: u16) -> Result<InitialPeers, String> {
         let mut peers = Vec::new();
         for (slot, address) in &self.0 {
             let address = match host_and_port(address) {
                 Some(_) => address.clone(),
-                None => with_port(address, missing).map_err(|right| format!("`{address}`: {right}"))?,
+                None => with_port(address, default_port).map_err(|right| format!("`{address}`: {right}"))?,
             };
             if peers.iter().any(|(_, other)| *other == address) {
                 return Err(format!("`{address}` is given twice; each node needs its own"));
@@ -480,8 +480,9 @@ impl FromStr for InitialPeers {
     type Err = String;
 
     fn from_str(text: &str) -> Result<InitialPeers, String> {
-        let separates = |c: char| matches!(c, ',' | ';') || c.is_whitespace();
-        let parts: Vec<&str> = text.split(separates).filter(|part| !part.is_empty()).collect();
+        let is_separator = |c: char| matches!(c, ',' | ';') || c.is_whitespace();
+        let parts: Vec<&str> = text.split(is_separator).filter(|part| !part.is_empty()).collect();
+
         let mut peers = Vec::new();
         for part in &parts {
             let parsed = part.split_once('=').and_then(|(slot, address)| Some((slot.parse().ok()?, address)));
@@ -497,8 +498,10 @@ impl FromStr for InitialPeers {
         if peers.is_empty() {
             return Err("it names no node; use SLOT=HOST:PORT, as in 0=balsa-0.example:3300".into());
         }
+
         peers.sort();
         let peers = InitialPeers(peers);
+        // This only validates the addresses. The real default port is not known until all sources are merged.
         peers.with_port(PEER_PORT).map(|_| peers)
     }
 }
@@ -508,8 +511,8 @@ impl FromStr for InitialPeers {
 fn numbered(parts: &[&str]) -> String {
     let address = |part: &&str| {
         let is_slot = |(slot, _): &(&str, &str)| slot.parse::<u32>().is_ok();
-        let after = part.split_once('=').or_else(|| part.split_once(':').filter(is_slot));
-        after.map_or(*part, |(_, address)| address).to_owned()
+        let prefixed = part.split_once('=').or_else(|| part.split_once(':').filter(is_slot));
+        prefixed.map_or(*part, |(_, address)| address).to_owned()
     };
     let peers = parts.iter().map(address).enumerate().map(|(slot, address)| format!("{slot}={address}"));
     peers.collect::<Vec<_>>().join(",")

@@ -69,7 +69,7 @@ macro_rules! say {
 struct Node {
     slot: u16,
     client_address: String,
-    folder: PathBuf,
+    directory: PathBuf,
     arguments: Vec<String>,
     child: Child,
     ended: bool,
@@ -78,8 +78,10 @@ struct Node {
 /// Runs a cluster until `shutdown` resolves or all of its nodes have exited.
 pub async fn run(mut args: DevArgs, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
     let mut shutdown = std::pin::pin!(shutdown);
-    check_folder(&args)?;
+    check_directories(&args)?;
     check_ports(&args)?;
+
+    // A cluster that was created with a key needs that key at every start.
     args.secure |= args.data.join(KEY).exists();
     let key = if args.secure { Some(make_key(&args.data)?) } else { None };
     let program =
@@ -113,11 +115,13 @@ pub async fn run(mut args: DevArgs, shutdown: impl Future<Output = ()>) -> anyho
 /// Loads the cluster key from `data`, generating it if it does not exist, and writes the CA certificates next
 /// to it.
 fn make_key(data: &Path) -> anyhow::Result<PeerTls> {
-    let (path, certificates) = (data.join(KEY), data.join(CERTIFICATES));
-    let cannot = |what: &Path, error| anyhow!("cannot write {}: {error}", what.display());
-    fs::create_dir_all(data).map_err(|error| cannot(data, error))?;
+    let path = data.join(KEY);
+    let certificates = data.join(CERTIFICATES);
+    let write_error = |what: &Path, error| anyhow!("cannot write {}: {error}", what.display());
+    fs::create_dir_all(data).map_err(|error| write_error(data, error))?;
+
     if !path.exists() {
-        if folder_of(data, 1).exists() {
+        if node_directory(data, 1).exists() {
             bail!(
                 "{} contains a cluster that was bootstrapped without a key, so authentication would stay disabled: set another --data",
                 data.display()
@@ -125,39 +129,42 @@ fn make_key(data: &Path) -> anyhow::Result<PeerTls> {
         }
         let new = new_key()?;
         let file = File::options().create_new(true).write(true).mode(0o600).open(&path);
-        file.and_then(|mut file| file.write_all(new.as_bytes())).map_err(|error| cannot(&path, error))?;
+        file.and_then(|mut file| file.write_all(new.as_bytes()))
+            .map_err(|error| write_error(&path, error))?;
     }
+
     let (_, keys) = cluster_key::read(&path)?;
     let authority = ca_certificates(&keys)?;
-    fs::write(&certificates, authority).map_err(|error| cannot(&certificates, error))?;
+    fs::write(&certificates, authority).map_err(|error| write_error(&certificates, error))?;
     Ok(PeerTls::new(&keys, true)?)
 }
 
 /// Fails if the data directories are in use, or belong to a cluster with a different number of nodes.
 /// Starting with the wrong number could bootstrap a second cluster, or never reach a quorum.
-fn check_folder(args: &DevArgs) -> anyhow::Result<()> {
-    let there = (1..=99u16).filter(|number| folder_of(&args.data, *number).exists()).count();
-    if there != 0 && there != usize::from(args.nodes) {
+fn check_directories(args: &DevArgs) -> anyhow::Result<()> {
+    let existing = (1..=99u16).filter(|number| node_directory(&args.data, *number).exists()).count();
+    if existing != 0 && existing != usize::from(args.nodes) {
         bail!(
-            "{} contains a cluster of {there} nodes; use --nodes {there}, or another --data",
+            "{} contains a cluster of {existing} nodes; use --nodes {existing}, or another --data",
             args.data.display()
         );
     }
-    let is_in_use = |number| is_in_use(&folder_of(&args.data, number));
+
+    let is_in_use = |number| is_in_use(&node_directory(&args.data, number));
     if let Some(number) = (1..=args.nodes).find(|number| is_in_use(*number)) {
-        let folder = folder_of(&args.data, number);
-        let pid = fs::read_to_string(folder.join(PID_FILE)).unwrap_or_default();
+        let directory = node_directory(&args.data, number);
+        let pid = fs::read_to_string(directory.join(PID_FILE)).unwrap_or_default();
         bail!(
             "a node that is running uses {} (process {}); stop it, or set another --data",
-            folder.display(),
+            directory.display(),
             pid.trim()
         );
     }
     Ok(())
 }
 
-fn is_in_use(folder: &Path) -> bool {
-    folder.exists() && matches!(DataDirLock::try_take(folder), Err(LockError::Held))
+fn is_in_use(directory: &Path) -> bool {
+    directory.exists() && matches!(DataDirLock::try_take(directory), Err(LockError::Held))
 }
 
 /// Checks that all client and peer ports are free. Otherwise a node would fail to listen, and `dev` could
@@ -189,10 +196,11 @@ fn free_etcd_port(args: &DevArgs) -> Option<u16> {
     (first..first + args.nodes).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()).then_some(first)
 }
 
-fn folder_of(data: &Path, number: u16) -> PathBuf {
+fn node_directory(data: &Path, number: u16) -> PathBuf {
     data.join(format!("node-{number}"))
 }
 
+/// Starts the node with this `number`, which counts from 1.
 fn start(
     program: &Path,
     args: &DevArgs,
@@ -200,14 +208,16 @@ fn start(
     client_host: Ipv4Addr,
     etcd_port: Option<u16>,
 ) -> anyhow::Result<Node> {
-    let folder = folder_of(&args.data, number);
-    fs::create_dir_all(&folder).map_err(|error| anyhow!("cannot create {}: {error}", folder.display()))?;
+    let directory = node_directory(&args.data, number);
+    fs::create_dir_all(&directory)
+        .map_err(|error| anyhow!("cannot create {}: {error}", directory.display()))?;
+
     let initial_members: Vec<String> =
         (1..=args.nodes).map(|other| format!("{}={}", other - 1, peer_address(args, other))).collect();
     let mut arguments: Vec<String> = [
         "serve",
         "--data",
-        &absolute_path(&folder),
+        &absolute_path(&directory),
         "--slot",
         &(number - 1).to_string(),
         "--listen",
@@ -221,6 +231,7 @@ fn start(
     ]
     .map(str::to_string)
     .into();
+
     if !client_host.is_loopback() {
         arguments.extend(["--advertise".to_owned(), client_address(args, number)]);
     }
@@ -230,11 +241,12 @@ fn start(
     if args.secure {
         arguments.extend(["--cluster-key".to_owned(), absolute_path(&args.data.join(KEY))]);
     }
-    let child = spawn(program, &arguments, &folder)?;
+
+    let child = spawn(program, &arguments, &directory)?;
     Ok(Node {
         slot: number - 1,
         client_address: client_address(args, number),
-        folder,
+        directory,
         arguments,
         child,
         ended: false,
@@ -257,10 +269,11 @@ fn quoted(word: &str) -> String {
     if word.chars().all(is_plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }
 
-fn spawn(program: &Path, arguments: &[String], folder: &Path) -> anyhow::Result<Child> {
-    let log_path = folder.join("node.log");
+fn spawn(program: &Path, arguments: &[String], directory: &Path) -> anyhow::Result<Child> {
+    let log_path = directory.join("node.log");
     let log = File::options().create(true).append(true).open(&log_path);
     let log = log.map_err(|error| anyhow!("cannot write {}: {error}", log_path.display()))?;
+
     let mut command = Command::new(program);
     for variable in PER_NODE_VARIABLES {
         command.env_remove(variable);
@@ -284,18 +297,18 @@ async fn watch(
 ) -> anyhow::Result<()> {
     let addresses: Vec<(u16, String)> =
         nodes.iter().map(|node| (node.slot, node.client_address.clone())).collect();
-    let mut told = false;
+    let mut has_greeted = false;
     loop {
         tokio::select! {
-            leader = find_leader(&addresses, key), if !told => {
-                told = true;
+            leader = find_leader(&addresses, key), if !has_greeted => {
+                has_greeted = true;
                 greet(program, nodes, &leader, key.is_some());
                 greet_etcd(etcd_port, key.is_some());
             }
-            (at, status) = next_end(nodes) => {
+            (at, status) = next_exit(nodes) => {
                 nodes[at].ended = true;
                 let node = &nodes[at];
-                say!("slot {} has exited ({status}); see its log, {}", node.slot, node.folder.join("node.log").display());
+                say!("slot {} has exited ({status}); see its log, {}", node.slot, node.directory.join("node.log").display());
                 let words = node.arguments.iter().map(|word| quoted(word)).collect::<Vec<_>>();
                 let program = shell_command(program);
                 say!("  to restart it (you must then stop it yourself): {program} {}", words.join(" "));
@@ -307,6 +320,7 @@ async fn watch(
     }
 }
 
+/// Polls the nodes until one of them knows a leader, and returns the leader's client address.
 async fn find_leader(addresses: &[(u16, String)], key: Option<&PeerTls>) -> String {
     loop {
         for (_, address) in addresses {
@@ -328,6 +342,7 @@ fn leader_in(body: &[u8]) -> Option<String> {
     Some(cluster.get("leader_address")?.as_str()?.to_string())
 }
 
+/// Prints the list of nodes, and example commands.
 fn greet(program: &Path, nodes: &[Node], leader: &str, is_secure: bool) {
     let scheme = if is_secure { "https" } else { "http" };
     say!();
@@ -338,16 +353,18 @@ fn greet(program: &Path, nodes: &[Node], leader: &str, is_secure: bool) {
             "  slot {}  {scheme}://{}  {pid}  {}{leads}",
             node.slot,
             node.client_address,
-            node.folder.display()
+            node.directory.display()
         );
     }
+
     let port = nodes[0].client_address.rsplit(':').next().unwrap_or("3000");
     say!();
     say!("Try this, with any node:");
     let mut curl = "curl".to_owned();
     if is_secure {
-        let folder = nodes[0].folder.parent().unwrap_or(Path::new("."));
-        let [key, certificates] = [KEY, CERTIFICATES].map(|name| quoted(&absolute_path(&folder.join(name))));
+        let directory = nodes[0].directory.parent().unwrap_or(Path::new("."));
+        let [key, certificates] =
+            [KEY, CERTIFICATES].map(|name| quoted(&absolute_path(&directory.join(name))));
         let program = shell_command(program);
         if container::exec_prefix().is_some() {
             say!("  {program} ca --cluster-key {key} > balsa-ca.crt");
@@ -359,6 +376,7 @@ fn greet(program: &Path, nodes: &[Node], leader: &str, is_secure: bool) {
         say!("  export BALSA_CA=$CURL_CA_BUNDLE BALSA_TOKEN=$T    # for the command balsa");
         curl += " -u :$T";
     }
+
     let url = format!("{scheme}://localhost:{port}");
     if url != "http://localhost:3000" {
         say!("  export BALSA_ENDPOINTS={url}    # for the command balsa");
@@ -394,7 +412,7 @@ fn greet_etcd(port: Option<u16>, is_secure: bool) {
 }
 
 /// Waits for the next node to exit, and returns its index and exit status. At least one node must be running.
-async fn next_end(nodes: &mut [Node]) -> (usize, String) {
+async fn next_exit(nodes: &mut [Node]) -> (usize, String) {
     let running = nodes.iter_mut().enumerate().filter(|(_, node)| !node.ended);
     let exits = running.map(|(at, node)| Box::pin(async move { (at, node.child.wait().await) }));
     let ((at, status), ..) = futures_util::future::select_all(exits).await;
@@ -409,15 +427,17 @@ async fn stop(nodes: &mut [Node]) {
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         }
     }
+
     for node in nodes.iter_mut().filter(|node| !node.ended) {
         if tokio::time::timeout(STOP_TIMEOUT, node.child.wait()).await.is_err() {
             say!("slot {} did not stop in time, killing it", node.slot);
             let _ = node.child.kill().await;
         }
     }
-    for node in nodes.iter().filter(|node| !is_in_use(&node.folder)) {
+
+    for node in nodes.iter().filter(|node| !is_in_use(&node.directory)) {
         // Delete the PID file that a killed node leaves behind, because another process may reuse the PID.
-        let _ = fs::remove_file(node.folder.join(PID_FILE));
+        let _ = fs::remove_file(node.directory.join(PID_FILE));
     }
 }
 

@@ -31,9 +31,12 @@ pub fn start(config: &Config) -> anyhow::Result<()> {
             config.log_filter
         )
     })?;
-    if !fstat(io::stderr()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file()) {
+
+    let goes_to_file = fstat(io::stderr()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file());
+    if !goes_to_file {
         start_queue().map_err(|error| anyhow!("cannot start the thread that writes the log: {error}"))?;
     }
+
     let is_journal = matches!(config.log_format, LogFormat::Text) && goes_to_journal();
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
     // Disable the subscriber's internal errors, which it would print to standard error directly, where
@@ -66,6 +69,7 @@ pub fn flush() {
 fn start_queue() -> io::Result<()> {
     std::thread::Builder::new().name("balsa-stderr".into()).spawn(|| QUEUE.wait().write_forever())?;
     QUEUE.get_or_init(Queue::default);
+
     // A panic aborts the process. The default panic hook would lose the queued log lines, or block instead of
     // aborting.
     std::panic::set_hook(Box::new(|panic| {
@@ -81,6 +85,7 @@ fn start_queue() -> io::Result<()> {
 
 /// Returns whether systemd has connected standard error to the journal.
 fn goes_to_journal() -> bool {
+    // The variable is inherited even if standard error was redirected, so its device and inode must match.
     let named = std::env::var("JOURNAL_STREAM").ok();
     named.is_some_and(|named| {
         fstat(io::stderr()).is_ok_and(|found| named == format!("{}:{}", found.st_dev, found.st_ino))

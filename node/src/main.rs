@@ -119,12 +119,15 @@ fn main() -> ExitCode {
     balsa_sys::disable_huge_pages();
     // Keep new files private: a data directory holds all values, the token digests and the cluster key.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
+
     let parser = Cli::command().mut_subcommands(config::without_empty_variables);
     let parsed = parser.try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches));
     let Cli { command } = parsed.unwrap_or_else(|error| exit_with_usage(&error));
+    // `serve` logs this warning itself, also for the nodes that `dev` starts.
     if !matches!(command, Command::Serve(_) | Command::PreStop(_) | Command::Crash { .. } | Command::Dev(_)) {
         environment::warning(std::env::vars_os()).iter().for_each(print_message);
     }
+
     let outcome = match command {
         Command::Serve(args) => serve(*args),
         Command::Ready { listen } => run(probe::check_ready(listen)),
@@ -145,6 +148,7 @@ fn main() -> ExitCode {
         Command::AdminToken(args) => admin_token(&args).map(|token| println!("{token}")),
         Command::Dev(args) => run(async { dev::run(args, terminated_or_hung_up()).await }),
     };
+
     let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -164,11 +168,14 @@ fn exit_with_usage(error: &clap::Error) -> ! {
     let shown = masked(&text);
     // Ignore errors from printing the message: if the output is closed, the exit code still reports the
     // failure.
-    let _ = match (shown == text, error.use_stderr()) {
-        (true, _) => error.print(),
-        (false, true) => write!(std::io::stderr(), "{shown}"),
-        (false, false) => write!(std::io::stdout(), "{shown}"),
+    let _ = if shown == text {
+        error.print()
+    } else if error.use_stderr() {
+        write!(std::io::stderr(), "{shown}")
+    } else {
+        write!(std::io::stdout(), "{shown}")
     };
+
     let is_flag = |text: &String| {
         text.len() > 2 && text.strip_prefix('-').is_some_and(|flag| flag.starts_with(char::is_alphabetic))
     };
@@ -197,6 +204,7 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
     if let Some(unknown) = unknown {
         tracing::warn!("{unknown}");
     }
+
     for (setting, address) in
         [("advertise", config.client_address()), ("peer_advertise", config.peer_address())]
     {
@@ -204,6 +212,7 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
             tracing::warn!("{setting} is {address}: other machines cannot connect to that");
         }
     }
+
     run(async {
         // Operators send SIGHUP to reload certificates. The node reloads them by itself, so this handler only
         // keeps the signal from terminating the process.
@@ -248,10 +257,12 @@ fn recover(args: RepairArgs, json: bool, new_cluster: Option<u64>, allow_damage:
         ..Settings::default()
     });
     let recovery = repair::recover(&config, args.yes, new_cluster);
-    recovery.iter().filter_map(|recovery| recovery.clock_warning.as_ref()).for_each(print_warning);
-    if json {
-        // Only the text form of the report has this warning.
-        recovery.iter().filter_map(|recovery| recovery.history_warning.as_ref()).for_each(print_warning);
+    if let Ok(recovery) = &recovery {
+        recovery.clock_warning.iter().for_each(print_warning);
+        if json {
+            // Only the text form of the report has this warning.
+            recovery.history_warning.iter().for_each(print_warning);
+        }
     }
 
     let report = match recovery {
@@ -368,6 +379,7 @@ fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         ..Settings::default()
     };
     let mut config = Config::from_settings(settings);
+
     let tokens = if args.without_tokens { Tokens::Dropped } else { Tokens::Kept };
     let options = RestoreOptions {
         tokens,
@@ -375,12 +387,15 @@ fn restore(args: RestoreArgs) -> anyhow::Result<()> {
         skip_hash_check: args.skip_hash_check,
         rewind_to: args.rewind_to,
     };
+
+    // The closure collects every error, so that the report file gets it too.
     let mut report = || {
         if args.repair.yes {
             repair::announce_restore(&config)?;
         }
         config.complete()?;
         config.validate_size_limits()?;
+
         let restored =
             repair::restore_from(&config, &args.file, args.at, args.cluster, options, args.repair.yes)?;
         restored.clock_warning.iter().for_each(print_warning);
@@ -419,26 +434,21 @@ fn export(ExportArgs { file, prefix, scratch, at, cluster, backup_key }: ExportA
     balsa_sys::terminate_with_parent();
     let config = Config::from_settings(Settings { data: Some(scratch), backup_key, ..Settings::default() });
     let choice = ReadOptions { covering: at, cluster, ..ReadOptions::default() };
-    print_message(repair::export(
-        &config,
-        &file,
-        choice,
-        &prefix,
-        std::io::BufWriter::new(std::io::stdout()),
-    )?);
+    let output = std::io::BufWriter::new(std::io::stdout());
+    print_message(repair::export(&config, &file, choice, &prefix, output)?);
     Ok(())
 }
 
 fn set_aside(args: &RepairArgs) -> anyhow::Result<()> {
     let kept = repair::set_aside(&args.data, args.yes).map_err(Into::into);
-    let said = kept.map(|kept| match (kept, args.yes) {
-        (None, _) => format!("{} is empty", args.data.display()),
-        (Some(kept), true) => format!("the data was moved to {}", kept.display()),
-        (Some(kept), false) => {
+    let report = kept.map(|kept| match kept {
+        None => format!("{} is empty", args.data.display()),
+        Some(kept) if args.yes => format!("the data was moved to {}", kept.display()),
+        Some(kept) => {
             format!("the data would be moved to {}; nothing was done, add --yes to do it", kept.display())
         }
     });
-    args.print_report(said)
+    args.print_report(report)
 }
 
 /// Arguments of `clear-aside`.
@@ -463,10 +473,10 @@ fn clear_aside(args: &ClearArgs) -> anyhow::Result<()> {
     for kept in &kept {
         println!("{}{}", if args.yes { "deleted " } else { "" }, kept.display());
     }
-    match (kept.is_empty(), args.yes) {
-        (true, _) => println!("no data is set aside in {}", args.data.display()),
-        (false, true) => {}
-        (false, false) => println!("nothing was done; add --yes to delete this data permanently"),
+    if kept.is_empty() {
+        println!("no data is set aside in {}", args.data.display());
+    } else if !args.yes {
+        println!("nothing was done; add --yes to delete this data permanently");
     }
     Ok(())
 }
@@ -513,8 +523,10 @@ impl RepairArgs {
                 )
             })?;
         }
+
         match writeln!(std::io::stdout(), "{}", result?) {
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => {}
+            // The repair has been done, so the command must not look as if it had failed.
             Err(error) if self.yes => {
                 print_message(format_args!("done, but the output is incomplete: {error}"))
             }

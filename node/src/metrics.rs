@@ -330,31 +330,8 @@ impl Metrics {
         let r = Register { registry: Registry::new() };
         #[cfg(target_os = "linux")]
         r.registry.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()))?;
-        let requests = r.counters(
-            "balsa_http_requests_total",
-            "Completed HTTP requests, by route, method and status class.",
-            &["route", "method", "status"],
-        )?;
-        let seconds = r.latencies(
-            "balsa_http_request_duration_seconds",
-            "Time from the end of a request's headers until its response is ready to send, in seconds.",
-            &["route", "method"],
-        )?;
-        let (mut http, mut http_at) = (Vec::new(), Vec::new());
-        for route in Route::ALL {
-            let add = |http: &mut Vec<HttpSeries>, method: Method| {
-                http.push(HttpSeries::new(&requests, &seconds, &[route.label(), method.label()]));
-            };
-            let other = http.len();
-            add(&mut http, Method::Other);
-            for method in Method::ALL {
-                let taken = route.allow().split(", ").any(|allowed| allowed == method.label());
-                http_at.push(if taken { http.len() } else { other });
-                if taken {
-                    add(&mut http, method);
-                }
-            }
-        }
+
+        let (http, http_at) = register_http_series(&r)?;
         let etcd_requests = r.counters(
             "balsa_etcd_requests_total",
             "Completed etcd API calls, by kind and by the HTTP status class that etcd's JSON gateway maps them to.",
@@ -365,6 +342,7 @@ impl Metrics {
             "Time until an etcd API call returns its response or opens its stream, in seconds.",
             &["call"],
         )?;
+
         let write_stage = r.latencies(
             "balsa_write_stage_seconds",
             "Time that a write sent directly to the leader spends in each stage, in seconds: waiting for the \
@@ -383,6 +361,7 @@ impl Metrics {
             "Requests and connections of this node's clients that were rejected at a limit, by limit.",
             &["limit"],
         )?;
+
         let role = r.gauges("balsa_role", "1 for the node's current role, 0 for the others.", &["role"])?;
         let peer_rejected = r.counters(
             "balsa_peer_refused_total",
@@ -399,6 +378,7 @@ impl Metrics {
             "The highest feature level that the member in this slot accepts; 0 if unknown or if there is no member.",
             &["slot"],
         )?;
+
         let snapshots = r.counters(
             "balsa_snapshots_total",
             "Snapshots, by event: sent, received (and installed), resumed after a broken connection, failed.",
@@ -421,6 +401,7 @@ impl Metrics {
             "1 if this node's last attempt at a scheduled backup failed for this reason, otherwise 0.",
             &["reason"],
         )?;
+
         let build = r.gauges("balsa_build_info", "Always 1; the version is in the label.", &["version"])?;
         build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
         let start: Gauge = r.add(Gauge::new(
@@ -436,8 +417,8 @@ impl Metrics {
             etcd: EtcdCall::ALL.map(|call| HttpSeries::new(&etcd_requests, &etcd_seconds, &[call.label()])).into(),
             etcd_methods: EtcdMethods::new(&r)?,
             rejected: Rejected::ALL.map(|reason| rejected.with_label_values(&[reason.label()])).into(),
-            limit_rejections: Limit::ALL.iter().map(|it| limit_rejections.with_label_values(&[it.name()])).collect(),
-            role: RoleLabel::ALL.map(|it| role.with_label_values(&[it.label()])).into(),
+            limit_rejections: Limit::ALL.iter().map(|limit| limit_rejections.with_label_values(&[limit.name()])).collect(),
+            role: RoleLabel::ALL.map(|value| role.with_label_values(&[value.label()])).into(),
             peer_rejected: HandshakeRejection::ALL
                 .map(|rejection| peer_rejected.with_label_values(&[rejection.name()]))
                 .into(),
@@ -506,17 +487,18 @@ impl Metrics {
 
     /// Returns the current values of the counters in [`Counts`].
     pub fn counts(&self) -> Counts {
-        let of = |routes: &'static [(Route, Method)], calls: &'static [EtcdCall]| {
+        let series_of = |routes: &'static [(Route, Method)], calls: &'static [EtcdCall]| {
             let http = routes.iter().map(|&(route, method)| self.series(route, method));
             http.chain(calls.iter().map(|call| &self.etcd[*call as usize]))
         };
-        let puts = of(WRITE_ROUTES, &[EtcdCall::Put, EtcdCall::Delete, EtcdCall::Txn]);
+        let puts = series_of(WRITE_ROUTES, &[EtcdCall::Put, EtcdCall::Delete, EtcdCall::Txn]);
+
         let count = |series: &HttpSeries| series.requests.iter().map(IntCounter::get).sum::<u64>();
         let add =
             |sum: Vec<u64>, more: Vec<u64>| sum.iter().zip(more).map(|(sum, more)| sum + more).collect();
         Counts {
             puts: puts.clone().map(count).sum(),
-            gets: of(READ_ROUTES, &[EtcdCall::Range]).map(count).sum(),
+            gets: series_of(READ_ROUTES, &[EtcdCall::Range]).map(count).sum(),
             put_buckets: puts.map(|series| cumulative(&series.seconds)).reduce(add).unwrap_or_default(),
             sync_buckets: cumulative(&self.fsync_seconds),
             backups: self.backups_sent.get(),
@@ -604,6 +586,41 @@ impl Metrics {
     pub(crate) fn gather(&self) -> Vec<MetricFamily> {
         self.registry.gather()
     }
+}
+
+/// Registers the request series of the HTTP API. Returns them, and the index of the series for each route and
+/// method.
+fn register_http_series(r: &Register) -> prometheus::Result<(Vec<HttpSeries>, Vec<usize>)> {
+    let requests = r.counters(
+        "balsa_http_requests_total",
+        "Completed HTTP requests, by route, method and status class.",
+        &["route", "method", "status"],
+    )?;
+    let seconds = r.latencies(
+        "balsa_http_request_duration_seconds",
+        "Time from the end of a request's headers until its response is ready to send, in seconds.",
+        &["route", "method"],
+    )?;
+    let new_series = |route: &Route, method: Method| {
+        HttpSeries::new(&requests, &seconds, &[route.label(), method.label()])
+    };
+
+    let mut series = Vec::new();
+    let mut indexes = Vec::new();
+    for route in Route::ALL {
+        // The methods that a route does not support share one series.
+        let unsupported = series.len();
+        series.push(new_series(route, Method::Other));
+        for method in Method::ALL {
+            if route.allow().split(", ").any(|allowed| allowed == method.label()) {
+                indexes.push(series.len());
+                series.push(new_series(route, method));
+            } else {
+                indexes.push(unsupported);
+            }
+        }
+    }
+    Ok((series, indexes))
 }
 
 fn encode(families: &[MetricFamily]) -> prometheus::Result<Vec<u8>> {

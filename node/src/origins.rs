@@ -23,6 +23,7 @@ impl FromStr for AllowedOrigins {
         let parse = |text: &str| {
             let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"))?;
             let origin = url.origin().ascii_serialization();
+            // The URL must consist of its origin alone, without credentials, a path or a query.
             (url.as_str() == format!("{origin}/") && !origin.contains('*')).then_some(origin)
         };
         let origins =

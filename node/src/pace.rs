@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub(crate) struct Pace {
     bytes_per_second: u64,
-    /// The earliest time at which the rate limit allows the next send. A `std` mutex is enough, because it is
-    /// never held across an `.await`.
+    /// The earliest time at which the rate limit allows the next send. A blocking mutex is enough, because it
+    /// is never held across an `.await`.
     next: Mutex<Instant>,
 }
 

@@ -58,7 +58,8 @@ impl Config {
 
     /// Returns a Kubernetes API client, or `None` if the node does not run in a StatefulSet.
     pub fn kubernetes(&self) -> Option<Api> {
-        let (url, stateful_set) = (self.kubernetes_api.as_ref()?, self.kubernetes_stateful_set.as_ref()?);
+        let url = self.kubernetes_api.as_ref()?;
+        let stateful_set = self.kubernetes_stateful_set.as_ref()?;
         Some(Api::new(url, self.kubernetes_account.clone(), stateful_set))
     }
 
@@ -110,6 +111,7 @@ impl Config {
         raft.election_stretch_max = self.election_stretch_max;
         raft.heartbeat_ticks = self.heartbeat_ticks();
         raft.gather_appends = true;
+
         let fixed_addresses = self.membership().initial_peers;
         let engine = EngineConfig {
             id: member.node,
@@ -139,6 +141,7 @@ impl Config {
             sole_voter_wait_ms: self.founding_wait_ms / 2,
             handover_ms: self.handover_timeout_ms,
         };
+
         BootConfig {
             engine,
             raft,

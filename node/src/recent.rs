@@ -58,17 +58,22 @@ pub type Recent = Arc<ArcSwap<RecentActivity>>;
 
 /// Samples the metrics every second and logs persistent faults. Runs until dropped.
 pub async fn follow(recent: Recent, status: Arc<ArcSwap<Status>>, metrics: Arc<Metrics>) {
-    let (mut activity, mut before) = (RecentActivity::default(), None);
-    let (mut faults, started) = (FaultLog::default(), Instant::now());
+    let mut activity = RecentActivity::default();
+    let mut before = None;
+    let mut faults = FaultLog::default();
+    let started = Instant::now();
+
     loop {
         let counts = metrics.counts();
         let seen = status.load_full();
-        for line in faults.update(u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX), &seen) {
+        let uptime_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        for line in faults.update(uptime_ms, &seen) {
             match line {
                 Line::Warning(fault) => tracing::warn!("{fault}"),
                 Line::Cleared(fault) => tracing::info!(fault, "fault cleared"),
             }
         }
+
         activity.note((now_ms(), &seen), &counts, before.as_ref());
         recent.store(Arc::new(activity.clone()));
         before = Some((seen, counts));
@@ -91,33 +96,43 @@ impl RecentActivity {
         counts: &Counts,
         before: Option<&(Arc<Status>, Counts)>,
     ) {
-        let none = Counts::default();
-        let old = before.map_or(&none, |(_, counts)| counts);
-        if before.is_some() {
-            let took = |now: &[u64], old: &[u64], share: f64| {
-                quantile(now, old, share).map(|seconds| seconds * 1_000.0)
-            };
-            self.samples.push_back(Sample {
-                at_ms: now_ms,
-                last_index: status.last_index.0,
-                revision: counts.revision,
-                puts: counts.puts.saturating_sub(old.puts),
-                gets: counts.gets.saturating_sub(old.gets),
-                put_ms: took(&counts.put_buckets, &old.put_buckets, 0.5),
-                slow_put_ms: took(&counts.put_buckets, &old.put_buckets, 0.99),
-                slow_sync_ms: took(&counts.sync_buckets, &old.sync_buckets, 0.99),
-            });
-            if self.samples.len() > SAMPLES {
-                self.samples.pop_front();
-            }
-        }
         self.members.retain(|id, _| status.members.iter().any(|member| member.id == *id));
         for member in &status.members {
             self.note_member(now_ms, status, member);
         }
-        let Some((then, _)) = before else {
+
+        // Samples and events describe differences, which the first call does not have.
+        let Some((then, old)) = before else {
             return self.happened(now_ms, "This node was started.".to_owned());
         };
+        self.note_sample(now_ms, status, counts, old);
+        self.note_changes(now_ms, status, then);
+        if counts.backups > old.backups {
+            self.happened(now_ms, format!("A backup of revision {} was taken.", counts.revision));
+        }
+    }
+
+    /// Records the requests since the counters were `old`.
+    fn note_sample(&mut self, now_ms: u64, status: &Status, counts: &Counts, old: &Counts) {
+        let quantile_ms =
+            |now: &[u64], old: &[u64], share: f64| quantile(now, old, share).map(|seconds| seconds * 1_000.0);
+        self.samples.push_back(Sample {
+            at_ms: now_ms,
+            last_index: status.last_index.0,
+            revision: counts.revision,
+            puts: counts.puts.saturating_sub(old.puts),
+            gets: counts.gets.saturating_sub(old.gets),
+            put_ms: quantile_ms(&counts.put_buckets, &old.put_buckets, 0.5),
+            slow_put_ms: quantile_ms(&counts.put_buckets, &old.put_buckets, 0.99),
+            slow_sync_ms: quantile_ms(&counts.sync_buckets, &old.sync_buckets, 0.99),
+        });
+        if self.samples.len() > SAMPLES {
+            self.samples.pop_front();
+        }
+    }
+
+    /// Records an event for each notable difference between `status` and the previous one, `then`.
+    fn note_changes(&mut self, now_ms: u64, status: &Status, then: &Status) {
         if status.leader.is_some() && (status.leader, status.term) != (then.leader, then.term) {
             let leader = status.members.iter().find(|member| Some(member.id) == status.leader);
             let name =
@@ -126,6 +141,7 @@ impl RecentActivity {
         } else if status.leader.is_none() && then.leader.is_some() {
             self.happened(now_ms, "This node lost contact with the leader.".to_owned());
         }
+
         match (&then.storage_full, &status.storage_full) {
             (None, Some(why)) => {
                 self.happened(now_ms, format!("Writes that need space are rejected: {why}."))
@@ -135,9 +151,6 @@ impl RecentActivity {
         }
         if status.phase != then.phase && status.phase == Phase::Removed {
             self.happened(now_ms, "This node is no longer a member.".to_owned());
-        }
-        if counts.backups > old.backups {
-            self.happened(now_ms, format!("A backup of revision {} was taken.", counts.revision));
         }
     }
 
@@ -149,6 +162,7 @@ impl RecentActivity {
             // contact with the member.
             None => member.heard_ms_ago.map(|ms| ms < 2 * INTERVAL.as_millis() as u64),
         };
+
         // A member that has just appeared in the cluster status is assumed to be responsive.
         let new = MemberContact { responded_ms: now_ms, is_silent: false };
         let seen = self.members.entry(member.id).or_insert(new);
@@ -156,7 +170,9 @@ impl RecentActivity {
         if responds == Some(true) {
             seen.responded_ms = now_ms;
         }
-        let (is_silent, slot) = (seen.is_silent, member.slot);
+
+        let is_silent = seen.is_silent;
+        let slot = member.slot;
         if is_silent && !was_silent {
             self.happened(now_ms, format!("Slot {slot} stopped responding."));
         } else if was_silent && responds == Some(true) {
@@ -219,20 +235,26 @@ impl RecentActivity {
 /// in seconds, to two significant digits. Returns `None` if there were no observations.
 fn quantile(now: &[u64], old: &[u64], share: f64) -> Option<f64> {
     let bounds = LATENCY_SECONDS;
-    let new = |at: usize| {
-        now.get(at).copied().unwrap_or_default().saturating_sub(old.get(at).copied().unwrap_or_default())
+    // The number of new observations up to and including a bucket. The last bucket has no upper bound.
+    let observed = |bucket: usize| {
+        let count = |buckets: &[u64]| buckets.get(bucket).copied().unwrap_or_default();
+        count(now).saturating_sub(count(old))
     };
-    let all = new(now.len().checked_sub(1)?) as f64;
-    if all == 0.0 {
+    let total = observed(now.len().checked_sub(1)?) as f64;
+    if total == 0.0 {
         return None;
     }
-    let wanted = all * share;
-    let at = (0..now.len()).find(|at| new(*at) as f64 >= wanted)?;
-    let (below, from) = if at == 0 { (0.0, 0.0) } else { (new(at - 1) as f64, bounds[at - 1]) };
-    let to = bounds.get(at).copied().unwrap_or(from);
-    let exact = from + (to - from) * (wanted - below) / (new(at) as f64 - below).max(1.0);
-    let digits = 10f64.powf(2.0 - exact.max(1e-9).log10().ceil());
-    Some((exact * digits).round() / digits)
+
+    // Interpolate linearly within the bucket that contains the quantile, as Prometheus does.
+    let rank = total * share;
+    let bucket = (0..now.len()).find(|bucket| observed(*bucket) as f64 >= rank)?;
+    let (below, from) =
+        if bucket == 0 { (0.0, 0.0) } else { (observed(bucket - 1) as f64, bounds[bucket - 1]) };
+    let to = bounds.get(bucket).copied().unwrap_or(from);
+    let exact = from + (to - from) * (rank - below) / (observed(bucket) as f64 - below).max(1.0);
+
+    let scale = 10f64.powf(2.0 - exact.max(1e-9).log10().ceil());
+    Some((exact * scale).round() / scale)
 }
 
 #[cfg(test)]

@@ -177,7 +177,8 @@ The HTTP API returns every error as a problem details document (RFC 9457). Progr
     let mut codes: Vec<_> = all_codes().collect();
     codes.sort_by_key(|about| about.status);
     for about in codes {
-        let (meaning, remedy) = (cell(about.meaning), cell(about.remedy));
+        let meaning = cell(about.meaning);
+        let remedy = cell(about.remedy);
         writeln!(page, "| {} | `{}` | {meaning} | {remedy} |", about.status, about.code).unwrap();
     }
     check("errors.md", &page);

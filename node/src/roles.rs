@@ -8,9 +8,9 @@ pub(crate) use balsa_wire::roles::check_name;
 use std::collections::BTreeSet;
 
 /// Validates a role definition and converts it to its stored form. The error describes what is allowed.
-pub(crate) fn read(name: &str, asked: wire::PutRole) -> Result<Role, String> {
-    balsa_wire::roles::check(name, &asked)?;
-    Ok(stored(asked))
+pub(crate) fn read(name: &str, definition: wire::PutRole) -> Result<Role, String> {
+    balsa_wire::roles::check(name, &definition)?;
+    Ok(stored(definition))
 }
 
 /// Converts a valid role to its stored form.
@@ -35,6 +35,7 @@ pub(crate) fn describe_change(name: &str, before: Option<&Role>, after: Option<&
         (Some(_), Some(_)) => "updated",
     };
     let mut parts = vec![format!("{verb} role {name}")];
+
     let rules = |role: Option<&Role>| -> BTreeSet<String> {
         let text = |rule: &Rule| {
             format!("{}={}", prefix_of(rule), rule.can().map(verb_of).collect::<Vec<_>>().join(","))
@@ -43,6 +44,7 @@ pub(crate) fn describe_change(name: &str, before: Option<&Role>, after: Option<&
         role.filter(|_| name != ADMIN).iter().flat_map(|role| &role.allow).map(text).collect()
     };
     let members = |role: Option<&Role>| role.iter().flat_map(|role| role.members.clone()).collect();
+
     for (what, before, after) in
         [("rules", rules(before), rules(after)), ("members", members(before), members(after))]
     {
@@ -77,6 +79,7 @@ pub(crate) fn warn_if_authentication_enabled(before: &Access, name: &str, after:
     if name != ANONYMOUS || !before.anonymous().is_admin() || after.is_some_and(is_admin) {
         return;
     }
+
     let tokens = before.tokens().len();
     let roles = before.roles().values().filter(|role| !role.members.is_empty()).count();
     let users = before.users().len();

@@ -156,6 +156,7 @@ impl Route {
     pub fn matches(self, path: &str) -> bool {
         let (before, after) = self.around_variable();
         let variable = path.strip_prefix(before).and_then(|rest| rest.strip_suffix(after));
-        variable.is_some_and(|variable| variable.is_empty() == (before == self.label()))
+        let has_parameter = before != self.label();
+        variable.is_some_and(|variable| variable.is_empty() != has_parameter)
     }
 }

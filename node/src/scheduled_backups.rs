@@ -69,6 +69,7 @@ pub(crate) fn start(
     })
 }
 
+/// The state of the scheduler's thread.
 struct Scheduler {
     config: Config,
     location: Location,
@@ -79,7 +80,6 @@ struct Scheduler {
     stop: Receiver<Infallible>,
     /// The time at which this node found a backup to be due, if it still is.
     due_since: Option<Instant>,
-
     /// The earliest time for this node's next attempt.
     not_before: Instant,
     /// The delay after this node's last attempt, if that failed. It doubles with each failure.
@@ -97,6 +97,7 @@ impl Scheduler {
                 destination = None;
                 self.poll_interval()
             });
+
             // An S3 client caches its credentials. After a failure, a new one reads the CA file again.
             destination.take_if(|_| self.backoff.is_some() || matches!(self.location, Location::Local(_)));
             if self.stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
@@ -127,20 +128,25 @@ impl Scheduler {
             |node| status.members.iter().any(|member| member.id.0 == node && member.active != Some(false));
         let due_ms = schedule.due_ms(&catalog, now_ms, is_active);
         self.reporter.set_destination_error(None);
+
         // This node may have been killed during a backup, and may not get another turn for a long time.
         let own: Vec<_> =
             catalog.claims.iter().filter(|claim| claim.node == schedule.node).copied().collect();
         // If this fails, it is tried again after the next backup, and reported then.
         let _ = destination.discard(&catalog, &own);
+
         if due_ms > now_ms || status.leader.is_none() {
             self.due_since = None;
             return Ok(self.pause(&catalog, now_ms, due_ms));
         }
+
+        // A backup is due, but the members before this one get their turns first.
         let turn = *self.due_since.get_or_insert_with(Instant::now) + self.turn_length() * rank(&status);
         let wait = turn.max(self.not_before).saturating_duration_since(Instant::now());
         if !wait.is_zero() {
             return Ok(wait.min(self.poll_interval()));
         }
+
         let attempt = Attempt {
             service: &self.service,
             runtime: &self.runtime,
@@ -154,14 +160,23 @@ impl Scheduler {
         };
         let started = Instant::now();
         let outcome = attempt.run(&catalog, is_active);
-        let delay = self.backoff.map_or(self.turn_length(), |delay| 2 * delay).min(self.interval());
-        self.backoff = outcome.is_err().then_some(delay);
-        // After a success, wait a whole interval even if the store's listing does not show the new backup
-        // yet.
-        self.not_before = self.backoff.map_or(started + self.interval(), |delay| Instant::now() + delay);
-        self.due_since = None;
+        self.delay_next_attempt(started, &outcome);
         self.reporter.set_attempt(now_ms, outcome);
         Ok(Duration::ZERO)
+    }
+
+    /// Sets the earliest time for this node's next attempt, after the one that began at `started`.
+    fn delay_next_attempt(&mut self, started: Instant, outcome: &Result<(), Error>) {
+        self.due_since = None;
+        if outcome.is_ok() {
+            // Wait a whole interval even if the store's listing does not show the new backup yet.
+            self.backoff = None;
+            self.not_before = started + self.interval();
+        } else {
+            let delay = self.backoff.map_or(self.turn_length(), |delay| 2 * delay).min(self.interval());
+            self.backoff = Some(delay);
+            self.not_before = Instant::now() + delay;
+        }
     }
 
     /// Returns the scheduling parameters, or `None` while the node may not know its cluster's ancestors yet,

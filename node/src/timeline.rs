@@ -17,15 +17,20 @@ pub(crate) fn stamp_at(view: &View, unix_ms: u64) -> Result<Result<Stamp, String
     Ok(Ok(found))
 }
 
+/// Describes the revisions and times that the history covers, for an error message.
 pub(crate) fn coverage(view: &View) -> Result<String, StoreError> {
-    let (position, oldest_ms) = (view.position(), view.oldest_time_ms()?);
-    let (oldest, newest) = (position.compacted, position.revision);
+    let position = view.position();
+    let oldest_ms = view.oldest_time_ms()?;
+    let oldest = position.compacted;
+    let newest = position.revision;
+
     let times = match position.timeline {
         Some(times) if let Some(oldest_ms) = oldest_ms.filter(|oldest_ms| *oldest_ms < times.first_ms) => {
             format!("with times from {} to {}", format_exactly(oldest_ms), format_exactly(times.last_ms))
         }
         Some(times) => {
-            let (first, last) = (format_exactly(times.first_ms), format_exactly(times.last_ms));
+            let first = format_exactly(times.first_ms);
+            let last = format_exactly(times.last_ms);
             format!("with times from {first} (revision {}) to {last}", times.first_revision)
         }
         None if position.level() < STAMPS_LEVEL => {

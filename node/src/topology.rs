@@ -42,8 +42,11 @@ impl Locations {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let status = handle.status();
+            // Only the membership matters here, so the state of the store is a placeholder.
             let store = StoreState { applied_index: 0, revision: 0, digest: String::new() };
-            let (seen, topology) = (balsa_status::describe(&status, store), self.of(&status));
+            let seen = balsa_status::describe(&status, store);
+            let topology = self.of(&status);
+
             for (domain, count, is_critical) in [
                 (Domain::Host, &metrics.voter_hosts, &metrics.quorum_on_one_host),
                 (Domain::Zone, &metrics.voter_zones, &metrics.quorum_in_one_zone),

@@ -16,33 +16,39 @@ impl Config {
     /// A missing port defaults to this node's own listen port of the same kind (client or peer), because the
     /// nodes of a cluster usually use the same ports.
     pub fn complete(&mut self) -> Result<(), ConfigError> {
-        let (clients, peers) = (self.listen.port(), self.peer_listen.port());
-        for (setting, address, port) in
-            [("advertise", &mut self.advertise, clients), ("peer_advertise", &mut self.peer_advertise, peers)]
-        {
+        let client_port = self.listen.port();
+        let peer_port = self.peer_listen.port();
+        for (setting, address, port) in [
+            ("advertise", &mut self.advertise, client_port),
+            ("peer_advertise", &mut self.peer_advertise, peer_port),
+        ] {
             if let Some(address) = address.as_mut().filter(|address| host_and_port(address).is_none()) {
-                *address = with_port(address, port).map_err(|right| wrong(setting, address, right))?;
+                *address = with_port(address, port).map_err(|right| invalid(setting, address, right))?;
             }
         }
+
         if let (Some(address), Some(listen)) = (&mut self.etcd_advertise, self.etcd_listen) {
             // etcd's own setting is a URL. The scheme is dropped, because the etcd port serves both.
             let plain = without_tls(address).unwrap_or_else(|| address.clone());
-            *address =
-                with_port(&plain, listen.port()).map_err(|right| wrong("etcd_advertise", address, right))?;
+            *address = with_port(&plain, listen.port())
+                .map_err(|right| invalid("etcd_advertise", address, right))?;
         }
+
         if let Some(initial) = &self.initial_peers {
-            let completed = initial.with_port(peers);
+            let completed = initial.with_port(peer_port);
             self.initial_peers =
-                Some(completed.map_err(|right| wrong("initial_peers", &initial.to_string(), right))?);
+                Some(completed.map_err(|right| invalid("initial_peers", &initial.to_string(), right))?);
         }
+
         if let Some(url) = &mut self.join {
             let (scheme, plain) = match without_tls(url) {
                 Some(plain) => ("https", plain),
                 None => ("http", url.clone()),
             };
-            let address = endpoint(&plain).map_err(|right| wrong("join", url, right))?;
+            let address = endpoint(&plain).map_err(|right| invalid("join", url, right))?;
             *url = format!("{scheme}://{address}");
         }
+
         match &mut self.kubernetes_api {
             None if self.kubernetes_stateful_set.is_some() => self.kubernetes_api = api_of_this_pod(),
             None => {}
@@ -53,19 +59,21 @@ impl Config {
                 }
             }
         }
+
         self.log_filter = log_filter(&self.log_filter);
         Ok(())
     }
 }
 
-fn wrong(setting: &'static str, value: &str, right: String) -> ConfigError {
+fn invalid(setting: &'static str, value: &str, right: String) -> ConfigError {
     ConfigError::Setting { setting, value: value.to_owned(), right }
 }
 
 /// Returns the API server's URL from the environment variables that Kubernetes sets in every Pod.
 fn api_of_this_pod() -> Option<String> {
-    let said = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let (host, port) = (said("KUBERNETES_SERVICE_HOST")?, said("KUBERNETES_SERVICE_PORT")?);
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let host = variable("KUBERNETES_SERVICE_HOST")?;
+    let port = variable("KUBERNETES_SERVICE_PORT")?;
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     Some(format!("https://{host}:{port}"))
 }
@@ -77,12 +85,13 @@ fn log_filter(text: &str) -> String {
         // A log filter with a `tracing` span directive can contain any character, so it must not be split.
         return text.to_owned();
     }
-    let separates = |c: char| matches!(c, ',' | ';') || c.is_whitespace();
-    let parts = text.split(separates).filter(|part| !part.is_empty()).map(|part| {
+
+    let is_separator = |c: char| matches!(c, ',' | ';') || c.is_whitespace();
+    let parts = text.split(is_separator).filter(|part| !part.is_empty()).map(|part| {
         let (module, level) =
             part.rsplit_once('=').map_or(("", part), |(_, level)| part.split_at(part.len() - level.len()));
-        let known = LEVELS.into_iter().find(|(elsewhere, _)| level.eq_ignore_ascii_case(elsewhere));
-        format!("{module}{}", known.map_or(level, |(_, here)| here))
+        let known = LEVELS.into_iter().find(|(alias, _)| level.eq_ignore_ascii_case(alias));
+        format!("{module}{}", known.map_or(level, |(_, name)| name))
     });
     parts.collect::<Vec<_>>().join(",")
 }

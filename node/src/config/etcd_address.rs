@@ -8,10 +8,12 @@ impl Config {
     /// Returns the address at which clients reach this node's etcd API.
     pub fn etcd_address(&self) -> EtcdAddress {
         let Some(listen) = self.etcd_listen else { return EtcdAddress::Disabled };
+
         // The advertised host, such as a DNS name or a NAT address, also reaches an etcd port on the same
         // interface as the HTTP port. Loopback is an exception, because only a proxy can expose it.
         let ip = listen.ip();
         let shares_host = ip.is_unspecified() || (ip == self.listen.ip() && !ip.is_loopback());
+
         let address = match &self.etcd_advertise {
             Some(address) => Some(address.clone()),
             None if listen.port() == 0 => None,

@@ -26,6 +26,8 @@ pub(super) fn read(path: &Path) -> Result<Settings, ConfigError> {
         std::fs::File::open(path).and_then(|mut file| file.read_to_end(&mut bytes))
     };
     read.map_err(|error| ConfigError::Unreadable { path: path.to_owned(), why: error.to_string() })?;
+
+    // An empty file is an error, but `/dev/null` stands for no settings.
     if bytes.is_empty() && path == Path::new("/dev/null") {
         return Ok(Settings::default());
     }
@@ -62,11 +64,14 @@ fn settings(bytes: Vec<u8>) -> Result<Settings, FileError> {
     if text.trim().is_empty() {
         return Err(FileError::Empty);
     }
-    let Fields(members) =
+
+    let Fields(fields) =
         serde_json::from_str(text).map_err(|error| FileError::Json { hint: hint(text, &error), error })?;
+
     let mut settings = Settings::default();
-    for (name, value) in members {
+    for (name, value) in fields {
         settings.set(&name, &text_of(&value)).map_err(|error| {
+            // The parsed fields have no positions, so search the text for the name.
             let quoted = format!("\"{name}\"");
             let line = text.lines().enumerate().filter(|(_, line)| line.contains(&quoted)).last();
             FileError::Field { error, line: line.map(|(at, _)| at + 1) }
@@ -79,6 +84,7 @@ fn settings(bytes: Vec<u8>) -> Result<Settings, FileError> {
 fn hint(text: &str, error: &serde_json::Error) -> &'static str {
     let line = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default();
     let before = line.char_indices().nth(error.column().saturating_sub(1)).map_or(line.len(), |(at, _)| at);
+
     if error.is_data() {
         "" // no syntax hint for valid JSON of the wrong type
     } else if !text.trim_start().starts_with('{') {
@@ -126,9 +132,9 @@ fn text_of(value: &Json) -> String {
         }
         Json::Bool(_) => value.to_string(),
         Json::Array(values) => list(&mut values.iter().map(text_of)),
-        Json::Object(members) if members.values().any(Json::is_object) => value.to_string(),
-        Json::Object(members) => {
-            list(&mut members.iter().map(|(name, value)| format!("{name}={}", text_of(value))))
+        Json::Object(fields) if fields.values().any(Json::is_object) => value.to_string(),
+        Json::Object(fields) => {
+            list(&mut fields.iter().map(|(name, value)| format!("{name}={}", text_of(value))))
         }
     }
 }
@@ -137,14 +143,15 @@ fn text_of(value: &Json) -> String {
 /// field.
 pub(super) fn setting(name: &str) -> Result<&'static str, FieldError> {
     let plain = |name: &str| name.replace(['-', '_', '.', ' '], "").to_lowercase();
-    let (settings, wanted) = (Settings::NAMES, plain(name));
+    let wanted = plain(name);
     let wanted = wanted.strip_prefix("balsa").unwrap_or(&wanted);
     // Existing settings files use `door_threads`, the former name of `client_threads`.
     let wanted = if wanted == "doorthreads" { "clientthreads" } else { wanted };
-    let found = settings.iter().find(|setting| plain(setting) == wanted);
+
+    let found = Settings::NAMES.iter().find(|setting| plain(setting) == wanted);
     found.copied().ok_or_else(|| {
         let similar = similar(&name.to_uppercase().replace('-', "_")).map(str::to_lowercase);
-        let similar = similar.filter(|similar| settings.contains(&similar.as_str()));
+        let similar = similar.filter(|similar| Settings::NAMES.contains(&similar.as_str()));
         FieldError::Unknown { name: name.to_owned(), similar }
     })
 }

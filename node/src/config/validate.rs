@@ -3,12 +3,13 @@
 //! Validation has no side effects and never adjusts a value. Each error gives the setting's name, its value
 //! and the allowed values.
 
-use super::{Config, ConfigError};
+use super::{Config, ConfigError, InitialPeers};
 use crate::data_dir::{identity, repair_work};
 use crate::roles;
 use crate::service::{Limits, TXN_BYTES_MAX};
 use balsa_backup::Location;
 use balsa_store::access::{ADMINISTRATORS, ANONYMOUS};
+use balsa_store::{FEATURE_LEVEL, FIRST_LEVEL};
 use balsa_wire::address::{host_and_port, of_endpoint, without_tls};
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -29,13 +30,14 @@ impl Config {
     /// Validates all settings, and returns the first error.
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.validate_addresses()?;
+        self.validate_membership()?;
         self.validate_topology()?;
         self.validate_kubernetes()?;
         self.validate_security()?;
         self.validate_times()?;
-        let levels = (balsa_store::FIRST_LEVEL.into(), balsa_store::FEATURE_LEVEL.into());
-        between("feature_level", self.feature_level.into(), levels.0, levels.1)?;
+        between("feature_level", self.feature_level.into(), FIRST_LEVEL.into(), FEATURE_LEVEL.into())?;
         self.validate_sizes()?;
+        self.validate_log_filter()?;
         self.validate_backups()?;
         self.validate_etcd_limits()
     }
@@ -50,6 +52,7 @@ impl Config {
                 "nothing is restored without restore_from".into()
             })?;
         }
+
         let Some(Location::Local(directory)) = &self.backup_to else { return Ok(()) };
         let absolute = |path| std::path::absolute(path).unwrap_or_default();
         require(
@@ -68,11 +71,13 @@ impl Config {
                 "it must be 1 to {ETCD_REQUEST_BYTES_MAX}, so that a request fits into one record of the Raft log"
             )
         })?;
+
         // Small buffers remain valid with the default, because a node may never receive a large etcd request.
         if request <= Limits::default().etcd_request_bytes {
             return Ok(());
         }
-        let (in_flight, overlay) = (self.write_bytes_in_flight_max, self.overlay_bytes);
+        let in_flight = self.write_bytes_in_flight_max;
+        let overlay = self.overlay_bytes;
         require(in_flight >= 2 * request, "write_bytes_in_flight_max", in_flight, || {
             format!(
                 "it must be at least twice etcd_request_bytes_max ({request}), so that the largest request fits"
@@ -100,13 +105,15 @@ impl Config {
                 }
             }
         }
-        let same = self.listen == self.peer_listen && self.listen.port() != 0;
-        require(!same, "peer_listen", self.peer_listen, || {
+
+        let is_same_address = self.listen == self.peer_listen && self.listen.port() != 0;
+        require(!is_same_address, "peer_listen", self.peer_listen, || {
             "listen uses this port too; choose another".into()
         })?;
+
         if let Some(etcd) = self.etcd_listen {
-            let taken = [self.listen, self.peer_listen].contains(&etcd) && etcd.port() != 0;
-            require(!taken, "etcd_listen", etcd, || {
+            let is_taken = [self.listen, self.peer_listen].contains(&etcd) && etcd.port() != 0;
+            require(!is_taken, "etcd_listen", etcd, || {
                 "another listener uses this port, too; choose another".into()
             })?;
         }
@@ -115,45 +122,19 @@ impl Config {
                 "the etcd API is disabled; set etcd_listen, too".into()
             })?;
             let is_wildcard =
-                address.parse::<std::net::SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
+                address.parse::<std::net::SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
             require(host_and_port(address).is_some() && !is_wildcard, "etcd_advertise", address, || {
                 "it must be HOST:PORT, an address at which clients reach this node".into()
             })?;
         }
+        Ok(())
+    }
+
+    /// Checks that the node has exactly one way to find its cluster.
+    fn validate_membership(&self) -> Result<(), ConfigError> {
         match (&self.initial_peers, &self.join) {
-            (Some(peers), None) => {
-                let count = peers.0.len();
-                require((1..=INITIAL_PEERS_MAX).contains(&count), "initial_peers", peers, || {
-                    format!("it must name 1 to {INITIAL_PEERS_MAX} nodes, not {count}")
-                })?;
-                let slot = self.bootstrap_slot();
-                if self.kubernetes_stateful_set.is_some() {
-                    // A Pod whose member slot is not in `initial_peers` joins the cluster after bootstrap.
-                    return Ok(());
-                }
-                require(
-                    peers.0.iter().any(|(initial_member, _)| *initial_member == slot),
-                    "slot",
-                    slot,
-                    || {
-                        format!(
-                            "it must be one of the slots in initial_peers ({peers}); to add another node, use join"
-                        )
-                    },
-                )
-            }
-            (None, Some(url)) => {
-                let plain = without_tls(url);
-                require(plain.is_none() || self.cluster_key.is_some(), "join", url, || {
-                    "nodes need a cluster key for https://; set cluster_key".into()
-                })?;
-                let url = plain.as_ref().unwrap_or(url);
-                let is_url = url.starts_with("http://") && of_endpoint(url).is_some();
-                require(is_url, "join", url, || {
-                    "it must be the client URL of a member, with its port, such as http://balsa-0.example:3000"
-                        .into()
-                })
-            }
+            (Some(peers), None) => self.validate_initial_peers(peers),
+            (None, Some(url)) => self.validate_join(url),
             (Some(_), Some(url)) => {
                 require(false, "join", url, || "initial_peers is set too; use only one of them".into())
             }
@@ -172,6 +153,36 @@ impl Config {
         }
     }
 
+    fn validate_initial_peers(&self, peers: &InitialPeers) -> Result<(), ConfigError> {
+        let count = peers.0.len();
+        require((1..=INITIAL_PEERS_MAX).contains(&count), "initial_peers", peers, || {
+            format!("it must name 1 to {INITIAL_PEERS_MAX} nodes, not {count}")
+        })?;
+        if self.kubernetes_stateful_set.is_some() {
+            // A Pod whose member slot is not in `initial_peers` joins the cluster after bootstrap.
+            return Ok(());
+        }
+
+        let slot = self.bootstrap_slot();
+        let is_listed = peers.0.iter().any(|(initial_member, _)| *initial_member == slot);
+        require(is_listed, "slot", slot, || {
+            format!("it must be one of the slots in initial_peers ({peers}); to add another node, use join")
+        })
+    }
+
+    fn validate_join(&self, url: &str) -> Result<(), ConfigError> {
+        let plain = without_tls(url);
+        require(plain.is_none() || self.cluster_key.is_some(), "join", url, || {
+            "nodes need a cluster key for https://; set cluster_key".into()
+        })?;
+
+        let url = plain.as_deref().unwrap_or(url);
+        let is_url = url.starts_with("http://") && of_endpoint(url).is_some();
+        require(is_url, "join", url, || {
+            "it must be the client URL of a member, with its port, such as http://balsa-0.example:3000".into()
+        })
+    }
+
     fn validate_security(&self) -> Result<(), ConfigError> {
         let in_pod = self.kubernetes_stateful_set.is_some();
         for (name, value) in
@@ -181,18 +192,18 @@ impl Config {
                 "it needs kubernetes_stateful_set, too".into()
             })?;
         }
-        let keys = self.cluster_key.as_ref().zip(self.kubernetes_key.as_ref());
-        require(
-            keys.is_none(),
-            "kubernetes_key",
-            self.kubernetes_key.as_deref().unwrap_or_default(),
-            || "cluster_key is set too; use only one of them".into(),
-        )?;
+
+        let has_two_keys = self.cluster_key.is_some() && self.kubernetes_key.is_some();
+        require(!has_two_keys, "kubernetes_key", self.kubernetes_key.as_deref().unwrap_or_default(), || {
+            "cluster_key is set too; use only one of them".into()
+        })?;
+
         let has_key = self.cluster_key.is_some() || self.kubernetes_key.is_some();
         for (setting, path) in [("tls", &self.tls), ("etcd_client_ca", &self.etcd_client_ca)] {
             let Some(path) = path else { continue };
             require(has_key, setting, path.display(), || "certificates need TLS; set cluster_key".into())?;
         }
+
         if let Some(name) = self.etcd_client_principal.as_deref() {
             let setting = "etcd_client_principal";
             roles::check_name("the name", name).map_err(|right| ConfigError::Setting {
@@ -211,6 +222,7 @@ impl Config {
             true,
             || "it needs etcd_client_ca, too".into(),
         )?;
+
         require(self.roles.is_none() || has_key, "roles", "set", || {
             "roles need a cluster key; set cluster_key".into()
         })
@@ -235,12 +247,14 @@ impl Config {
         let fits = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'.');
         let is_name = (1..=253).contains(&name.len()) && name.bytes().all(fits);
         require(is_name, "kubernetes_stateful_set", name, || "it must be the name of a StatefulSet".into())?;
+
         require(self.slot.is_some(), "slot", "not set", || {
             "in a StatefulSet, set it to the Pod's ordinal".into()
         })?;
         require(self.join.is_none(), "join", self.join.as_deref().unwrap_or_default(), || {
             "in a StatefulSet, use initial_peers instead".into()
         })?;
+
         let api = self.kubernetes_api.as_deref();
         require(api.is_some_and(is_api_url), "kubernetes_api", api.unwrap_or("not set"), || {
             "it must be https://HOST:PORT of the API server, or http://HOST:PORT of a proxy to it".into()
@@ -257,6 +271,7 @@ impl Config {
                 format!("it must be a multiple of tick_ms ({tick}), at most 60000")
             })?;
         }
+
         let heartbeat = self.heartbeat_ms;
         require(
             self.election_timeout_ms >= 5 * heartbeat,
@@ -268,6 +283,7 @@ impl Config {
                 )
             },
         )?;
+
         let election = self.election_timeout_ms;
         between("election_stretch_max", self.election_stretch_max.into(), 1, 100)?;
         let timeout = self.request_timeout_ms;
@@ -276,6 +292,7 @@ impl Config {
                 "it must be at least twice election_timeout_ms ({election}), so that a request outlives an election, and at most 600000"
             )
         })?;
+
         between("founding_wait_ms", self.founding_wait_ms, 0, 60_000)?;
         between("head_timeout_ms", self.head_timeout_ms, 100, 600_000)?;
         between("idle_timeout_ms", self.idle_timeout_ms, 1_000, 86_400_000)?;
@@ -298,11 +315,13 @@ impl Config {
         between("client_threads", self.client_threads.unwrap_or_default() as u64, 0, 512)?;
         between("connections_max", self.connections_max as u64, 1, 1_000_000)?;
         between("writes_in_flight_max", self.writes_in_flight_max as u64, 1, 1_000_000)?;
+
         let value = self.value_bytes_max;
         let bytes = self.write_bytes_in_flight_max;
         require(bytes >= 2 * value, "write_bytes_in_flight_max", bytes, || {
             format!("it must be at least twice value_bytes_max ({value}), so that the largest value fits")
         })?;
+
         between("watchers_max", self.watchers_max as u64, 1, 1_000_000)?;
         between("history_age_ms", self.history_age_ms, 0, u64::MAX >> 11)?;
         between("history_revisions", self.store().history_revisions, 1, u64::MAX >> 11)?;
@@ -311,6 +330,7 @@ impl Config {
         require(overlay >= 4 * value, "overlay_bytes", overlay, || {
             format!("it must be at least four times value_bytes_max ({value})")
         })?;
+
         let segment = self.log_segment_bytes;
         between("log_segment_bytes", segment, 1 << 20, 1 << 30)?;
         let log = balsa_log::LogConfig { segment_bytes: segment, ..balsa_log::LogConfig::default() };
@@ -318,17 +338,23 @@ impl Config {
         require(accepted.is_ok(), "log_segment_bytes", segment, || {
             accepted.as_ref().err().map_or_else(String::new, ToString::to_string)
         })?;
+
         require(self.log_margin_bytes >= segment, "log_margin_bytes", self.log_margin_bytes, || {
             format!(
                 "it must be at least log_segment_bytes ({segment}): the log is truncated by whole segments"
             )
         })?;
-        let (margin, hold) = (self.log_margin_bytes, self.log_hold_bytes);
+        let margin = self.log_margin_bytes;
+        let hold = self.log_hold_bytes;
         require(hold >= margin, "log_hold_bytes", hold, || {
             format!("it must be at least log_margin_bytes ({margin})")
         })?;
+
         between("snapshot_bytes_per_second", self.snapshot_bytes_per_second, 64 << 10, 1 << 40)?;
-        between("backup_bytes_per_second", self.backup_bytes_per_second, 64 << 10, 1 << 40)?;
+        between("backup_bytes_per_second", self.backup_bytes_per_second, 64 << 10, 1 << 40)
+    }
+
+    fn validate_log_filter(&self) -> Result<(), ConfigError> {
         // `EnvFilter` treats any unknown word as a module name, so a misspelled level would silently disable
         // all logging.
         let is_meant = |part: &str| {
@@ -347,6 +373,7 @@ fn is_api_url(url: &str) -> bool {
     url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")).and_then(host_and_port).is_some()
 }
 
+/// Fails unless `holds`. The error names the setting and its value, and `right` describes the allowed values.
 fn require(
     holds: bool,
     setting: &'static str,

@@ -143,11 +143,14 @@ impl Value for SocketAddr {
         if let Ok(address) = text.parse() {
             return Ok(address);
         }
-        let missing = if setting == "peer_listen" { PEER_PORT } else { CLIENT_PORT };
-        let every = text.strip_prefix('*').unwrap_or(text);
-        let is_every = every.is_empty() || every.starts_with(':') && !every.starts_with("::");
-        let text = if is_every { format!("0.0.0.0{every}") } else { text.to_owned() };
-        let address = with_port(&text, missing)?;
+
+        // `*`, `*:PORT` and `:PORT` stand for all interfaces. `::` starts an IPv6 address instead.
+        let rest = text.strip_prefix('*').unwrap_or(text);
+        let is_wildcard = rest.is_empty() || (rest.starts_with(':') && !rest.starts_with("::"));
+        let text = if is_wildcard { format!("0.0.0.0{rest}") } else { text.to_owned() };
+
+        let default_port = if setting == "peer_listen" { PEER_PORT } else { CLIENT_PORT };
+        let address = with_port(&text, default_port)?;
         let (host, port) = address.rsplit_once(':').unwrap_or((&address, ""));
         let ip = if host == "localhost" { "127.0.0.1" } else { host };
         format!("{ip}:{port}").parse().map_err(|_| {
@@ -162,6 +165,8 @@ impl Value for u64 {
         if let Some(number) = number(text) {
             return Ok(number);
         }
+
+        // The setting's name says which units the value may have.
         if setting.ends_with("_ms") {
             let ms = parse_ms(&text.replace(' ', "").to_lowercase());
             ms.ok_or_else(|| {

@@ -392,7 +392,8 @@ impl Session {
 
     /// Queues watch events as one response, or as fragments if the client accepts fragments.
     fn send_events(&mut self, id: i64, mut events: Vec<Arc<watch::Event>>) {
-        let (Some(watch), Some(last)) = (self.watches.get(&id), events.last()) else { return };
+        let Some(watch) = self.watches.get(&id) else { return };
+        let Some(last) = events.last() else { return };
         self.watcher.count_sent(&events);
         let head = self.response(id, last.revision);
         let unread = self.watcher.track_events(&events);

@@ -66,7 +66,10 @@ impl Queue {
             self.pushed.wait_while(&mut state, |state| state.lines.is_empty());
             state.lines.pop_front().unwrap_or_default()
         };
-        let _ = output.write_all(&line); // a failure to write the log cannot be reported anywhere
+
+        // The lock is released meanwhile, because the write may block. A failure cannot be reported anywhere.
+        let _ = output.write_all(&line);
+
         let mut state = self.state();
         state.bytes -= line.len();
         if state.bytes > 0 {

@@ -51,11 +51,17 @@ pub(super) fn rename(family: MetricFamily) -> Vec<MetricFamily> {
     if family.name().starts_with("process_") {
         return vec![family];
     }
+
     let renamed = |(etcd_name, source): &(&str, &str)| {
         let mut parts = source.split(['{', '}']);
-        let mut family = (parts.next()? == family.name()).then(|| family.clone())?;
+        if parts.next()? != family.name() {
+            return None;
+        }
+
+        let mut family = family.clone();
         family.set_name((*etcd_name).to_owned());
         if let Some(selected) = parts.next() {
+            // etcd's series has no labels, so they are taken from the selected one.
             family
                 .mut_metric()
                 .retain_mut(|series| series.take_label().iter().any(|label| label.value() == selected));

@@ -21,6 +21,7 @@ const SERVER_ERRORS: [&str; 8] = [
     "DeadlineExceeded",
 ];
 
+/// Removes the unused series from a family that has one for each route or call.
 pub(super) fn remove(family: &mut MetricFamily) {
     if PER_REQUEST.iter().any(|prefix| family.name().starts_with(prefix)) {
         let mut is_first = true;

@@ -37,12 +37,14 @@ impl Attempt<'_> {
         // Unfinished uploads may take the space that this one needs. If this fails, it is tried again below,
         // and reported then.
         let _ = self.discard_abandoned(catalog);
+
         let (header, mut stream) = self.begin_snapshot()?;
         // The claim needs the snapshot's revision, and another node may have had its turn while the store was
         // flushed.
         if self.schedule.due_ms(&self.destination.catalog()?, self.time_ms, is_active) > self.time_ms {
             return Ok(());
         }
+
         let parts = std::iter::from_fn(move || stream.blocking_next()).map(|part| match (part, self.stop.try_recv()) {
             (_, Err(TryRecvError::Disconnected)) => Err(stopping()),
             (Ok(bytes), _) => Ok(bytes),
@@ -55,6 +57,7 @@ impl Attempt<'_> {
             ClaimName { time_ms: self.time_ms, cluster: self.schedule.cluster, node: self.schedule.node };
         let new = NewBackup { claim, revision: header.revision, keys: self.keys, capacity: &self.capacity };
         let name = self.destination.write(&new, parts, |download| verify(download, &header))?;
+
         let backup = self.destination.location().join(&name.to_string()).to_string();
         tracing::info!(
             backup,
@@ -62,13 +65,16 @@ impl Attempt<'_> {
             took_ms = started.elapsed().as_millis() as u64,
             "stored and verified a backup"
         );
+
+        // Old backups are deleted only once the new one has been verified.
         let log = |name| tracing::info!(%name, "deleted an expired backup");
         let pruned = self.destination.prune(name, self.retention, self.keys, log);
         pruned.and(self.discard_abandoned(&self.destination.catalog()?))
     }
 
     fn begin_snapshot(&self) -> Result<(Header, BackupStream), Error> {
-        let (service, (sender, receiver)) = (Arc::clone(self.service), oneshot::channel());
+        let service = Arc::clone(self.service);
+        let (sender, receiver) = oneshot::channel();
         // Unlike `block_on`, a spawned task is safe while the runtime shuts down.
         self.runtime.spawn(async move { drop(sender.send(service.start_scheduled_backup().await)) });
         let started = receiver.blocking_recv().map_err(|_| stopping())?;
