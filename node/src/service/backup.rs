@@ -55,6 +55,7 @@ impl RequestContext {
         let service = &self.service;
         self.authorize(Permission::Read, ALL).await?;
         let permit = service.limiters.backups.try_acquire(self.trace.holder()).ok_or(Limit::Backups)?;
+
         self.confirm_read().await?;
         self.view_if(|caller| caller.check_backup(&self.view()))?;
         service.stream_backup(ending, Some(permit)).await
@@ -68,21 +69,23 @@ impl Service {
         self.stream_backup(BackupEnding::EndFrame, None).await
     }
 
+    /// Flushes the store, and streams a snapshot of it. The backup thread holds `permit` until it ends.
     async fn stream_backup(
         &self,
         ending: BackupEnding,
         permit: Option<FairPermit>,
     ) -> Result<(Header, BackupStream), Error> {
-        let flushed =
-            tokio::time::timeout(FLUSH_TIMEOUT, self.handle.begin_backup(Instant::now() + FLUSH_TIMEOUT))
-                .await;
-        let source = flushed.map_err(|_| Limit::BackupFlushTime)??;
+        let flushing = self.handle.begin_backup(Instant::now() + FLUSH_TIMEOUT);
+        let source =
+            tokio::time::timeout(FLUSH_TIMEOUT, flushing).await.map_err(|_| Limit::BackupFlushTime)??;
+
         let status = self.handle.status();
         let header = describe(&status, &source);
         let mut extensions = Extensions::default();
         extensions.sha256_trailer = ending == BackupEnding::Trailer;
         Ancestry::decode(status.ancestors.iter().map(|id| id.0), &status.origins)
             .add_to_header(&mut extensions);
+
         let reader = BackupReader {
             source,
             ending,
@@ -143,9 +146,12 @@ impl ReadRate {
         if took < RATE_WINDOW {
             return false;
         }
-        let is_slow = self.waited >= took / 2 && self.bytes < SLOWEST_BYTES_PER_SECOND * took.as_secs();
+
+        // A low rate may also be due to this node's disk or rate limit, for which the client is not to blame.
+        let is_client_the_bottleneck = self.waited >= took / 2;
+        let is_slow = self.bytes < SLOWEST_BYTES_PER_SECOND * took.as_secs();
         *self = ReadRate::begin(now);
-        is_slow
+        is_client_the_bottleneck && is_slow
     }
 }
 
@@ -163,12 +169,15 @@ impl BackupReader {
     fn start(self, header: &Header, extensions: Extensions) -> Result<BackupStream, Error> {
         let (parts, received) = mpsc::channel(QUEUE_PARTS);
         let (writer, first) = Writer::begin_with(header, extensions);
-        let (revision, keys) = (header.revision, header.keys);
+        let Header { revision, keys, .. } = *header;
+
         self.metrics.backups_in_progress.inc();
         let metrics = Arc::clone(&self.metrics);
         let run = move || {
-            let (started, metrics) = (Instant::now(), Arc::clone(&self.metrics));
+            let started = Instant::now();
+            let metrics = Arc::clone(&self.metrics);
             let outcome = self.run(writer, first.into(), &parts);
+
             let took_ms = started.elapsed().as_millis() as u64;
             match outcome {
                 Ok(()) => {
@@ -182,6 +191,7 @@ impl BackupReader {
             }
             metrics.backups_in_progress.dec();
         };
+
         match std::thread::Builder::new().name("balsa-backup".into()).spawn(run) {
             Ok(_) => Ok(BackupStream { received, is_complete: false }),
             Err(error) => {
@@ -191,6 +201,7 @@ impl BackupReader {
         }
     }
 
+    /// Sends the whole backup, starting with the encoded header `first`. The error is the reason to log.
     fn run(mut self, mut writer: Writer, first: Bytes, parts: &mpsc::Sender<Part>) -> Result<(), String> {
         balsa_sys::lower_thread_priority();
         let send = |part| send_within(parts, part, STALL_TIMEOUT);
@@ -201,20 +212,26 @@ impl BackupReader {
             }
             send(Part::More(bytes))
         };
+
         send_more(first)?;
         let mut rate = ReadRate::begin(Instant::now());
         while let Some(chunk) = self.source.next_chunk(CHUNK_BYTES).map_err(|error| error.to_string())? {
-            std::thread::sleep(self.pace.reserve(chunk.len()).saturating_duration_since(Instant::now()));
+            let bytes = chunk.len();
+            let not_before = self.pace.reserve(bytes);
+            std::thread::sleep(not_before.saturating_duration_since(Instant::now()));
+
             let head = Bytes::copy_from_slice(&writer.chunk(&chunk));
-            self.metrics.backup_sent_bytes.inc_by((head.len() + chunk.len()) as u64);
-            let (bytes, ready) = (chunk.len(), Instant::now());
+            self.metrics.backup_sent_bytes.inc_by((head.len() + bytes) as u64);
+            let ready = Instant::now();
             send_more(head)?;
             send_more(chunk)?;
+
             let sent = Instant::now();
             if rate.is_too_slow(sent, bytes, sent - ready) {
                 return Err(format!("the client read less than {SLOWEST_BYTES_PER_SECOND} bytes per second"));
             }
         }
+
         let mut last = writer.end();
         if let Some(mut trailer) = trailer {
             trailer.update(&last);

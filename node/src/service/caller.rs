@@ -36,6 +36,7 @@ pub(crate) struct Caller {
     principal: Option<Box<Principal>>,
     /// Set if the caller has become anonymous, because its token was revoked or its password was replaced.
     revocation: Option<Box<AccessError>>,
+    /// The permissions of the caller's roles, including those of the role `anonymous`.
     rights: Arc<Rights>,
     /// The index of the last log entry that had changed roles or tokens when this caller was authorized. It
     /// is logged as [`command::Caller::judged_at`].
@@ -83,10 +84,10 @@ impl Principal {
 
     /// Returns the error that a new request would get, if the token or the password is no longer in `access`.
     fn revocation(&self, access: &Access) -> Option<AccessError> {
-        if self.token.is_empty()
+        let is_valid = self.token.is_empty()
             || access.tokens().contains_key(&self.token)
-            || access.is_current_password(&self.token, &self.name)
-        {
+            || access.is_current_password(&self.token, &self.name);
+        if is_valid {
             None
         } else if self.is_login {
             Some(AccessError::EndedLogin)
@@ -126,30 +127,34 @@ impl Caller {
     ) -> Result<Caller, Error> {
         let view = service.view();
         let authorized_at = view.position().access;
+
+        // Find the principal. The first kind of credentials that the request has decides.
         let mut suspension = None;
-        let principal = match &credentials.authorization {
-            _ if connection.node_key.is_some() => Some(authenticate_node(service, connection)?),
-            Some(authorization) if authorized_at != 0 || service.tls.is_some() => {
-                authenticate_token(service, &view, authorization, connection)?
-            }
-            None if credentials.certificate_name.is_some() => {
-                credentials.certificate_name.and_then(|name| authenticate_certificate(service, name))
-            }
-            None if connection.is_local && !connection.is_encrypted && !credentials.is_cross_origin => {
-                let admitted =
-                    service.local_access.as_ref().map_or(Ok(false), |it| it.admits(credentials.host));
-                suspension = admitted.err();
-                (admitted == Ok(true)).then(|| Principal::without_token("local", None))
-            }
-            _ => None,
+        let principal = if connection.node_key.is_some() {
+            Some(authenticate_node(service, connection)?)
+        } else if let Some(authorization) = &credentials.authorization {
+            // Without a cluster key or stored tokens, there is nothing to check the header against.
+            let has_tokens = authorized_at != 0 || service.tls.is_some();
+            if has_tokens { authenticate_token(service, &view, authorization, connection)? } else { None }
+        } else if let Some(common_name) = credentials.certificate_name {
+            authenticate_certificate(service, common_name)
+        } else if connection.is_local && !connection.is_encrypted && !credentials.is_cross_origin {
+            let admitted =
+                service.local_access.as_ref().map_or(Ok(false), |access| access.admits(credentials.host));
+            suspension = admitted.err();
+            (admitted == Ok(true)).then(|| Principal::without_token("local", None))
+        } else {
+            None
         };
+
+        // An empty store lets anonymous callers do everything, so its roles must not be trusted until the
+        // initial ones are applied. The error tells the client to retry.
+        let roles_are_unknown = authorized_at == 0 && service.lacks_initial_roles(&view);
         let is_builtin_admin = |principal: &Principal| ADMINISTRATORS.contains(&&principal.name[..]);
-        if authorized_at == 0
-            && service.lacks_initial_roles(&view)
-            && !principal.as_ref().is_some_and(is_builtin_admin)
-        {
+        if roles_are_unknown && !principal.as_ref().is_some_and(is_builtin_admin) {
             return Err(ReadError::Unavailable(Unavailable::NoLeader).into());
         }
+
         let rights = match &principal {
             None => Arc::clone(view.access().anonymous()),
             Some(principal) => view.access().rights_of(&principal.name),
@@ -172,9 +177,13 @@ impl Caller {
             Some(principal) => principal.revocation(access).map(Box::new),
             None => self.revocation.clone(),
         };
+
         let principal = self.principal.as_deref().filter(|_| revocation.is_none() && !self.has_expired());
-        let rights = principal
-            .map_or_else(|| Arc::clone(access.anonymous()), |principal| access.rights_of(&principal.name));
+        let rights = match principal {
+            Some(principal) => access.rights_of(&principal.name),
+            None => Arc::clone(access.anonymous()),
+        };
+
         Caller {
             principal: principal.cloned().map(Box::new),
             revocation,
@@ -266,13 +275,14 @@ impl Caller {
         if view.access().users().values().all(|user| user.hash.is_empty()) {
             return Ok(());
         }
+
         let what = "take a backup, which needs `admin` because it contains the hashes of passwords";
         self.rights.check(Permission::Admin, ALL).map_err(|missing| self.denied_to(what.to_owned(), missing))
     }
 
     /// Checks the caller's permissions for all operations of an etcd transaction.
-    pub(crate) fn check_steps(&self, steps: &EtcdTxn) -> Result<(), AccessError> {
-        self.rights.authorize_etcd_txn(steps).map_err(|missing| self.denied(missing))
+    pub(crate) fn check_steps(&self, txn: &EtcdTxn) -> Result<(), AccessError> {
+        self.rights.authorize_etcd_txn(txn).map_err(|missing| self.denied(missing))
     }
 
     /// Checks the caller's permissions for an operation.
@@ -308,28 +318,24 @@ impl Caller {
         self.denied_to(format!("renew this lease, which needs the permission to {what}"), missing)
     }
 
+    /// Creates the error for the action `what`, which needs the `missing` permission.
     fn denied_to(&self, what: String, missing: Forbidden) -> AccessError {
+        // The caller lacks the permission because it has become anonymous, so report the cause.
         if let Some(revocation) = self.revocation() {
             return revocation;
         }
+
         let missing = Box::new(missing);
-        let error = match &self.principal {
-            None => AccessError::Unauthenticated {
-                what: if missing.can() == Permission::Anything {
-                    String::new()
-                } else {
-                    format!(" to {what}")
-                },
-                hint: self.suspension.map(|why| format!(". {why}")).unwrap_or_default(),
-                missing,
-            },
-            Some(_) => AccessError::Forbidden {
-                name: self.display_name(),
-                what,
-                may: self.describe_permissions(missing.can()),
-                missing,
-            },
+        let error = if self.principal.is_some() {
+            let may = self.describe_permissions(missing.can());
+            AccessError::Forbidden { name: self.display_name(), what, may, missing }
+        } else {
+            let what =
+                if missing.can() == Permission::Anything { String::new() } else { format!(" to {what}") };
+            let hint = self.suspension.map(|why| format!(". {why}")).unwrap_or_default();
+            AccessError::Unauthenticated { what, hint, missing }
         };
+
         match &self.service_accounts {
             Some(accounts) => error.with_pod_hint(accounts),
             None => error,
@@ -346,6 +352,7 @@ impl Caller {
             .filter(allows)
             .map(|rule| format!("`{}`", crate::roles::prefix_of(rule)))
             .collect();
+
         let verb = verb(can);
         match prefixes.len() {
             0 if self.rights.roles().is_empty() => "it is not a member of any role".to_owned(),
@@ -353,7 +360,7 @@ impl Caller {
                 format!("none of its roles ({}) allows it to {verb} anything", self.rights.roles().join(", "))
             }
             1..=LISTED_MAX => format!("it may {verb} the prefix {}", prefixes.join(" or ")),
-            more => format!("it may {verb} the prefix {} and {} others", prefixes[0], more - 1),
+            count => format!("it may {verb} the prefix {} and {} others", prefixes[0], count - 1),
         }
     }
 
@@ -384,21 +391,20 @@ impl Caller {
 /// Returns the principal of a verified client certificate. A certificate cannot claim a name that is reserved
 /// for built-in administrators or Kubernetes service accounts.
 fn authenticate_certificate(service: &Service, common_name: &str) -> Option<Principal> {
-    if let Some(shared) =
-        service.client_certificates.as_ref().and_then(|certificates| certificates.principal.as_ref())
-    {
-        return Some(Principal {
-            certificate: Some(common_name.to_owned()),
-            ..Principal::without_token(shared, None)
-        });
+    let settings = service.client_certificates.as_ref();
+    if let Some(shared) = settings.and_then(|settings| settings.principal.as_ref()) {
+        let certificate = Some(common_name.to_owned());
+        return Some(Principal { certificate, ..Principal::without_token(shared, None) });
     }
+
     let is_reserved = ADMINISTRATORS.contains(&common_name) || common_name.starts_with(KUBERNETES);
     (!is_reserved).then(|| Principal::without_token(common_name, None))
 }
 
 /// Authenticates another node that connects as a client.
 fn authenticate_node(service: &Service, connection: ConnectionInfo) -> Result<Principal, AccessError> {
-    match service.tls.as_ref().zip(connection.node_key).map(|(tls, id)| tls.held(id)) {
+    let key = service.tls.as_ref().zip(connection.node_key).map(|(tls, id)| tls.held(id));
+    match key {
         Some(key) if !key.is_deleted() => Ok(Principal::root(key, "a node".to_owned(), None)),
         _ => Err(AccessError::InvalidCredentials(
             "the cluster key that opened this connection was deleted".to_owned(),
@@ -422,7 +428,11 @@ fn authenticate_token(
             return foreign_credentials(view).map_err(|_| AccessError::InvalidCredentials(why.to_owned()));
         }
     };
-    if let Some(tls) = service.tls.as_ref().filter(|_| secret.starts_with(login_token::PREFIX)) {
+
+    // A login token stands for a password, and needs the same protection.
+    if let Some(tls) = &service.tls
+        && secret.starts_with(login_token::PREFIX)
+    {
         if !service.accepts_secrets(connection) {
             return Err(AccessError::PlaintextPassword);
         }
@@ -430,6 +440,8 @@ fn authenticate_token(
         let token = user.password_id();
         return Ok(Some(Principal { token, is_login: true, ..Principal::without_token(name, None) }));
     }
+
+    // An access token contains its ID, and a signed token (JWT) has none.
     let id = secrets::id_of(secret);
     if id.is_none() && secret.starts_with(secrets::TOKEN_PREFIX) {
         return Err(AccessError::InvalidCredentials("the token is incomplete".to_owned()));
@@ -440,7 +452,21 @@ fn authenticate_token(
     if !service.accepts_secrets(connection) {
         return Err(AccessError::PlaintextToken { id: id.unwrap_or("(signed)").to_owned() });
     }
-    let Some(id) = id else { return authenticate_jwt(service, secret).map(Some) };
+
+    let principal = match id {
+        Some(id) => authenticate_access_token(service, view, id, secret)?,
+        None => authenticate_jwt(service, secret)?,
+    };
+    Ok(Some(principal))
+}
+
+/// Authenticates an access token against its stored digest and expiry time.
+fn authenticate_access_token(
+    service: &Service,
+    view: &View,
+    id: &str,
+    secret: &str,
+) -> Result<Principal, AccessError> {
     let digest = token::digest_of(secret);
     let Some(token) = view.access().tokens().get(id) else {
         return Err(AccessError::UnknownToken(id.to_owned()));
@@ -448,6 +474,7 @@ fn authenticate_token(
     if token.digest != digest.as_ref() {
         return Err(AccessError::InvalidCredentials(format!("token {id} is incomplete or mistyped")));
     }
+
     let now_ms = service.handle.status().cluster_time_ms;
     if token.has_expired(now_ms) {
         let ago = (now_ms - token.ends_ms) / 1_000;
@@ -456,16 +483,11 @@ fn authenticate_token(
             token.name
         )));
     }
+
+    // Convert the expiry from cluster time to this node's clock, so that a stream can check it cheaply.
     let expires =
         (token.ends_ms != 0).then(|| Instant::now() + Duration::from_millis(token.ends_ms - now_ms));
-    Ok(Some(Principal {
-        name: token.name.clone(),
-        token: id.to_owned(),
-        is_login: false,
-        expires,
-        cluster_key: None,
-        certificate: None,
-    }))
+    Ok(Principal { token: id.to_owned(), ..Principal::without_token(&token.name, expires) })
 }
 
 /// Handles credentials that are not Balsa's, such as those for a proxy in front of this node.
@@ -479,29 +501,35 @@ fn foreign_credentials(view: &View) -> Result<Option<Principal>, AccessError> {
     }
 }
 
+/// Authenticates a signed token: an administrator's, which the cluster key has signed, or that of a
+/// Kubernetes service account.
 fn authenticate_jwt(service: &Service, secret: &str) -> Result<Principal, AccessError> {
     let invalid = |why: TokenError| AccessError::InvalidCredentials(format!("invalid token: {why}"));
-    let expires = |proven: &VerifiedToken| Some(Instant::now() + proven.left());
-    let account = |proven: VerifiedToken| {
-        Principal::without_token(&format!("{KUBERNETES}{}", proven.name), expires(&proven))
+    let expiry_of = |verified: &VerifiedToken| Some(Instant::now() + verified.left());
+    let account = |verified: VerifiedToken| {
+        Principal::without_token(&format!("{KUBERNETES}{}", verified.name), expiry_of(&verified))
     };
+
     // Try the cache of verified service account tokens first, because it avoids parsing the token.
-    if let Some(proven) = service.service_accounts.as_ref().and_then(|accounts| accounts.remembered(secret)) {
-        return Ok(account(proven));
-    }
-    if let Some(tls) = &service.tls
-        && let Some(proven) = tls.administrator(secret).map_err(invalid)?
-        && let Some(id) = proven.key
+    if let Some(verified) = service.service_accounts.as_ref().and_then(|accounts| accounts.remembered(secret))
     {
-        let expires = expires(&proven);
-        return Ok(Principal::root(tls.held(id), proven.name, expires));
+        return Ok(account(verified));
     }
+
+    if let Some(tls) = &service.tls
+        && let Some(verified) = tls.administrator(secret).map_err(invalid)?
+        && let Some(key_id) = verified.key
+    {
+        let expires = expiry_of(&verified);
+        return Ok(Principal::root(tls.held(key_id), verified.name, expires));
+    }
+
     let Some(accounts) = &service.service_accounts else {
         return Err(AccessError::InvalidCredentials(
             "this node does not accept tokens from this issuer".to_owned(),
         ));
     };
-    accounts.check(secret).map(account).map_err(|unproven| match unproven {
+    accounts.check(secret).map(account).map_err(|error| match error {
         VerifyError::Invalid(why) => invalid(why),
         VerifyError::Unverifiable(why) => AccessError::Unverifiable(why),
     })

@@ -16,7 +16,7 @@ impl RequestContext {
     pub(super) fn must_authorize_effects(&self, operation: &Operation) -> bool {
         let is_relevant = match operation {
             Operation::RevokeLease(_) | Operation::ReleaseLock(_) => !self.caller.is_builtin_admin(),
-            Operation::AcquireLock(asked) => asked.wait_ms > 0,
+            Operation::AcquireLock(acquire) => acquire.wait_ms > 0,
             Operation::GrantLease(_) => self.caller.rights().check(Permission::Write, Scope::Any).is_err(),
             Operation::OpenSession(_) | Operation::AddToken(_) => true,
             _ => false,
@@ -39,26 +39,33 @@ impl RequestContext {
         caller.check_operation(operation)?;
         let logged = caller.for_log();
         view.check_effects(logged.as_ref(), operation).map_err(|missing| caller.denied(missing))?;
+
         if view.needs_effects_level(logged.as_ref(), operation) {
-            let deadline = self.trace.started + self.timeout / 2;
-            match within_grace(deadline, self.service.handle.raise_level(EFFECTS_LEVEL, deadline)).await? {
-                Ok(()) => {}
-                Err(error @ WriteError::FeatureLevel { .. })
-                    if matches!(operation, Operation::GrantLease(_)) =>
-                {
-                    return Err(error.into());
-                }
-                // The feature level could not be raised, but run the operation anyway. Older builds accept
-                // the operation, so it must keep working during an upgrade or while a member is down.
-                Err(error) => {
-                    static WARNED: Once = Once::new();
-                    WARNED.call_once(|| {
-                        tracing::warn!(%error, "cannot raise the feature level; lock waiters and sessions are authorized as at level 3");
-                    });
-                }
-            }
+            self.try_raise_effects_level(operation).await?;
         }
         Ok(logged)
+    }
+
+    /// Tries to raise the feature level to [`EFFECTS_LEVEL`]. Fails only if the engine does not reply, or if
+    /// `operation` cannot run at a lower level.
+    async fn try_raise_effects_level(&self, operation: &Operation) -> Result<(), Error> {
+        // Leave half of the timeout for the operation itself.
+        let deadline = self.trace.started + self.timeout / 2;
+        match within_grace(deadline, self.service.handle.raise_level(EFFECTS_LEVEL, deadline)).await? {
+            Ok(()) => Ok(()),
+            Err(error @ WriteError::FeatureLevel { .. }) if matches!(operation, Operation::GrantLease(_)) => {
+                Err(error.into())
+            }
+            // The feature level could not be raised, but run the operation anyway. Older builds accept the
+            // operation, so it must keep working during an upgrade or while a member is down.
+            Err(error) => {
+                static WARNED: Once = Once::new();
+                WARNED.call_once(|| {
+                    tracing::warn!(%error, "cannot raise the feature level; lock waiters and sessions are authorized as at level 3");
+                });
+                Ok(())
+            }
+        }
     }
 
     /// Authorizes a denied lease grant again, and returns whether to retry it. The store requires the `write`

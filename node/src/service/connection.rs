@@ -64,24 +64,15 @@ impl ClientStream {
         let Some(tls) = tls.filter(|_| ClientTls::begins_with(first)) else {
             return Some(ClientStream::Plain(Socket(stream)));
         };
-        let from = stream.peer_addr().ok().map(tracing::field::display);
-        let opened = timeout(limit, tls.accept(stream, protocols)).await.ok()?;
-        let opened = opened.inspect_err(|error| match error.kind() {
-            io::ErrorKind::PermissionDenied if may_warn() => {
-                tracing::warn!(from, %error, "rejected a node that tried to join")
+
+        let peer_address = stream.peer_addr().ok();
+        match timeout(limit, tls.accept(stream, protocols)).await.ok()? {
+            Ok(opened) => Some(ClientStream::Tls(Box::new(opened.stream), opened.node_key)),
+            Err(error) => {
+                log_failed_handshake(peer_address, &error);
+                None
             }
-            _ if is_about_certificate(error) && may_warn() => tracing::warn!(
-                from, %error,
-                "rejected a client certificate: it must be X.509 version 3, valid now, issued by an authority in \
-                 `etcd_client_ca` and not be one itself (CA:TRUE), allow clientAuth, and use neither SHA-1, P-521 nor RSA below 2048 bits"
-            ),
-            _ if fallback_reason(error).is_some() && may_warn() => tracing::warn!(
-                from, %error, why = fallback_reason(error),
-                "a client rejected the cluster key's certificate, which it was sent instead of the one in `tls`"
-            ),
-            _ => tracing::debug!(from, %error, "TLS handshake with a client failed"),
-        });
-        opened.ok().map(|opened| ClientStream::Tls(Box::new(opened.stream), opened.node_key))
+        }
     }
 
     /// Returns the certificate chain that the client presented.
@@ -95,15 +86,16 @@ impl ClientStream {
     /// Returns the connection's properties for authentication and audit.
     pub(crate) fn info(&self) -> ConnectionInfo {
         let tcp = self.tcp();
-        let ends = [tcp.peer_addr(), tcp.local_addr()];
+        let peer_address = tcp.peer_addr().ok();
+        let local_address = tcp.local_addr().ok();
+        let is_loopback = |address: SocketAddr| address.ip().to_canonical().is_loopback();
+
         ConnectionInfo {
             id: ConnectionId::of(tcp),
             is_encrypted: matches!(self, ClientStream::Tls(..)),
             node_key: if let ClientStream::Tls(_, key) = self { *key } else { None },
-            peer_address: ends[0].as_ref().ok().copied(),
-            is_local: ends
-                .iter()
-                .all(|end| end.as_ref().is_ok_and(|end| end.ip().to_canonical().is_loopback())),
+            peer_address,
+            is_local: peer_address.is_some_and(is_loopback) && local_address.is_some_and(is_loopback),
         }
     }
 
@@ -114,6 +106,27 @@ impl ClientStream {
     pub(crate) fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<bool> {
         let peeked = self.tcp().poll_peek(cx, &mut ReadBuf::new(&mut [0]));
         peeked.map(|peeked| matches!(self, ClientStream::Tls(..)) || matches!(peeked, Ok(0) | Err(_)))
+    }
+}
+
+/// Logs a failed TLS handshake, with a warning if it points to a misconfiguration.
+fn log_failed_handshake(peer_address: Option<SocketAddr>, error: &io::Error) {
+    let from = peer_address.map(tracing::field::display);
+    if error.kind() == io::ErrorKind::PermissionDenied && may_warn() {
+        tracing::warn!(from, %error, "rejected a node that tried to join");
+    } else if is_about_certificate(error) && may_warn() {
+        tracing::warn!(
+            from, %error,
+            "rejected a client certificate: it must be X.509 version 3, valid now, issued by an authority in \
+             `etcd_client_ca` and not be one itself (CA:TRUE), allow clientAuth, and use neither SHA-1, P-521 nor RSA below 2048 bits"
+        );
+    } else if fallback_reason(error).is_some() && may_warn() {
+        tracing::warn!(
+            from, %error, why = fallback_reason(error),
+            "a client rejected the cluster key's certificate, which it was sent instead of the one in `tls`"
+        );
+    } else {
+        tracing::debug!(from, %error, "TLS handshake with a client failed");
     }
 }
 

@@ -67,12 +67,16 @@ impl RequestContext {
     /// Identifies the caller. Invalid credentials are an error, and missing ones make the caller anonymous.
     pub(crate) async fn authenticate(&mut self, credentials: &Credentials<'_>) -> Result<(), Error> {
         let mut caller = self.identify(credentials).await;
+
+        // Basic authentication carries a token or a user's password. If it was not a valid token, exchange it
+        // for a login token.
         if let Some(password) = &credentials.password
             && !caller.as_ref().is_ok_and(|caller| caller.name() != ANONYMOUS)
             && let Some(token) = Box::pin(self.log_in(password)).await?
         {
             caller = Box::pin(self.identify(&Credentials::of_token(&token))).await;
         }
+
         self.caller = caller?;
         self.trace.set_principal(self.caller.name(), self.caller.audit_name());
         Ok(())
@@ -88,7 +92,9 @@ impl RequestContext {
             Err(Error::Read(_)) if self.status().leader.is_some() => {}
             caller => return caller,
         }
-        // The future is boxed so that this rare path does not enlarge every request's future.
+
+        // Catch up with the cluster, and try again. The future is boxed so that this rare path does not
+        // enlarge every request's future.
         Box::pin(self.confirm_read()).await?;
         authenticate()
     }
@@ -134,10 +140,11 @@ impl RequestContext {
     /// up with the cluster, because the permission may just have been granted.
     pub(crate) async fn authorize_if(
         &self,
-        may: impl Fn(&Caller) -> Result<(), AccessError>,
+        check: impl Fn(&Caller) -> Result<(), AccessError>,
     ) -> Result<(), Error> {
-        if may(&self.caller).is_err() {
-            may(&Box::pin(self.caught_up_caller()).await?)?;
+        if check(&self.caller).is_err() {
+            let caught_up = Box::pin(self.caught_up_caller()).await?;
+            check(&caught_up)?;
         }
         Ok(())
     }
@@ -208,6 +215,9 @@ impl RequestContext {
 
     /// Authorizes a read and waits until this node's state satisfies `consistency`. For a stale read, returns
     /// the maximum age of that state in milliseconds.
+    ///
+    /// Roles may change during the wait, so take the view with [`RequestContext::view_for`], which checks
+    /// again.
     pub(crate) async fn prepare_read(
         &self,
         consistency: Consistency,
@@ -220,17 +230,22 @@ impl RequestContext {
 
     /// Authorizes a read with a custom permission check, and waits until this node's state satisfies
     /// `consistency`. For a stale read, returns the maximum age of that state in milliseconds.
+    ///
+    /// Roles may change during the wait, so take the view with [`RequestContext::view_if`], which checks
+    /// again.
     pub(crate) async fn prepare_read_if(
         &self,
         consistency: Consistency,
-        may: impl Fn(&Caller) -> Result<(), AccessError>,
+        check: impl Fn(&Caller) -> Result<(), AccessError>,
     ) -> Result<Option<u64>, Error> {
-        self.authorize_if(may).await?;
+        self.authorize_if(check).await?;
+
         match consistency {
             Consistency::Linearizable => self.confirm_read().await.map(|()| None),
             Consistency::Stale => {
                 self.allow_stale_read().await?;
-                Ok(Some(u64::try_from((self.service.applied_age)().as_millis()).unwrap_or(u64::MAX)))
+                let age = (self.service.applied_age)();
+                Ok(Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)))
             }
         }
     }
@@ -252,6 +267,7 @@ impl RequestContext {
         let published = self.service.hub.published().listen();
         let is_done = |view: View| {
             let is_deleted = view.revision() >= revision && view.keys_of_lease(lease, 1).is_empty();
+            // A damaged store applies nothing, so waiting would be in vain.
             (is_deleted || view.damage().is_some()).then_some(())
         };
         let _ = self.wait_for(self.deadline(), || published.next(), is_done).await;
@@ -263,11 +279,14 @@ impl RequestContext {
         if self.caller.rights().is_admin() {
             return Ok(());
         }
+
         self.confirm_read().await?;
         let view = self.view();
         if view.lease(lease).is_none() {
             return Ok(());
         }
+
+        // As in the store, a lease without an owner is open to whoever may write all its keys.
         let caller = self.caller.reauthorized(&view);
         let may_write = |key: &[u8]| caller.rights().check(Permission::Write, Scope::One(key)).is_ok();
         let may_use = match view.owner_of_lease(lease) {
@@ -277,6 +296,8 @@ impl RequestContext {
                 keys.iter().all(|key| may_write(key))
             }
         };
+
+        // Only an administrator may use another caller's lease, so that is the permission to report.
         if may_use { Ok(()) } else { Ok(caller.check(Permission::Admin, ALL)?) }
     }
 
@@ -291,6 +312,7 @@ impl RequestContext {
         let caller = self.caller.reauthorized(&view);
         match caller.check(Permission::Read, ALL) {
             Ok(()) => Ok(view.leases_above(above, limit)),
+            // Anonymous callers own no leases, and an empty list would hide that they must authenticate.
             Err(denied) if caller.name() == ANONYMOUS => Err(denied.into()),
             Err(_) => self.read_large(move || view.leases_of(Some(caller.name()), above, limit)).await,
         }
@@ -331,14 +353,14 @@ impl RequestContext {
         self.view_if(|caller| caller.check(can, over))
     }
 
-    /// Returns this node's published state if the caller passes the permission check `may` under the roles in
-    /// that state.
-    pub(crate) fn view_if(&self, may: impl Fn(&Caller) -> Result<(), AccessError>) -> Result<View, Error> {
+    /// Returns this node's published state if the caller passes the permission check under the roles in that
+    /// state.
+    pub(crate) fn view_if(&self, check: impl Fn(&Caller) -> Result<(), AccessError>) -> Result<View, Error> {
         let view = self.service.view();
         if self.caller.is_authorized_at(view.position().access) {
-            may(&self.caller)?;
+            check(&self.caller)?;
         } else {
-            may(&self.caller.reauthorized(&view))?;
+            check(&self.caller.reauthorized(&view))?;
         }
         Ok(view)
     }
@@ -355,6 +377,7 @@ impl RequestContext {
         if reached(self.view()).is_some() {
             return Ok(());
         }
+
         let published = self.service.hub.published().listen();
         tokio::select! {
             reached = Box::pin(self.wait_for(deadline, || published.next(), reached)) => {
@@ -378,16 +401,20 @@ impl RequestContext {
         }
         self.check_intact()?;
         if status.phase == Phase::Removed {
-            self.confirm_read().await?; // on a removed node, the ReadIndex fails with an error that names other members
+            // On a removed node, the ReadIndex fails with an error that names other members.
+            self.confirm_read().await?;
         }
-        let soon = self.service.started + STARTING_TIME;
-        if !status.caught_up && Instant::now() < soon {
+
+        let startup_ends = self.service.started + STARTING_TIME;
+        if !status.caught_up && Instant::now() < startup_ends {
             // If the node cannot catch up with the leader in time, the stale read uses the state that was
             // loaded from disk.
-            let _ = self.confirm_read_by(soon.min(self.deadline())).await;
+            let _ = self.confirm_read_by(startup_ends.min(self.deadline())).await;
         }
+
+        // An outdated store would deny that old keys exist. The status is read again, because the node may
+        // have caught up during the wait above.
         if status.is_store_outdated && self.status().is_store_outdated {
-            // The store would deny that old keys exist.
             self.confirm_read().await?;
         }
         Ok(())
@@ -398,8 +425,10 @@ impl RequestContext {
     pub(super) async fn confirm_read_by(&self, deadline: Instant) -> Result<(), Error> {
         let _timer = self.trace.time(Stage::ReadIndex);
         self.check_intact()?;
+
         let overloaded = ReadError::from(Unavailable::Overloaded(Limit::PendingReads));
         let _claim = self.service.limiters.pending_reads.claim(self.trace.holder(), 1).ok_or(overloaded)?;
+
         match within_grace(deadline, self.service.handle.confirm_read(deadline)).await {
             Ok(confirmed) => Ok(confirmed?),
             Err(Error::EngineTimeout) => Err(ReadError::NotConfirmed.into()),
@@ -458,6 +487,7 @@ impl RequestContext {
             self.confirm_read().await?;
         }
         self.view_for(Permission::Admin, ALL)?;
+
         Ok(within_grace(self.deadline(), self.service.handle.admin(request, self.deadline())).await??)
     }
 }

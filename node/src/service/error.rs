@@ -199,22 +199,14 @@ impl Error {
                 Error::NoLease { lease, path: (!path.is_empty()).then_some(path) }
             }
             CommandResult::LockBusy(_) => Error::LockBusy { advice: "; set `wait` to wait for it" },
-            CommandResult::LimitReached(met) => Error::Limit(match met.limit() {
-                command::Limit::Leases => Limit::Leases,
-                command::Limit::LeasedKeys => Limit::LeasedKeys,
-                command::Limit::Locks => Limit::Locks,
-                command::Limit::Roles => Limit::Roles,
-                command::Limit::Tokens => Limit::Tokens,
-                command::Limit::Users => Limit::Users,
-                command::Limit::PrefixRules => Limit::PrefixRules,
-                command::Limit::Folders => Limit::Folders,
-            }),
+            CommandResult::LimitReached(reached) => Error::Limit(limit_of(reached.limit())),
             CommandResult::NotACounter(rejected) => Error::NotACounter { overflows: rejected.overflows },
             CommandResult::QuotaExceeded(exceeded) => Error::QuotaExceeded(exceeded),
             CommandResult::PrefixOverlap(overlap) => Error::PrefixRule(format!(
                 "the rule of `{}` already keeps the history of some of these keys, and such rules cannot overlap",
                 String::from_utf8_lossy(&overlap.other)
             )),
+            // These results are not errors of this layer, so the caller should have expected them.
             CommandResult::PrefixRuleChanged(_)
             | CommandResult::Incremented(_)
             | CommandResult::Txn(_)
@@ -298,6 +290,20 @@ impl From<HistoryError> for Error {
     }
 }
 
+/// Converts a limit of the store to its entry in the table of all limits.
+fn limit_of(limit: command::Limit) -> Limit {
+    match limit {
+        command::Limit::Leases => Limit::Leases,
+        command::Limit::LeasedKeys => Limit::LeasedKeys,
+        command::Limit::Locks => Limit::Locks,
+        command::Limit::Roles => Limit::Roles,
+        command::Limit::Tokens => Limit::Tokens,
+        command::Limit::Users => Limit::Users,
+        command::Limit::PrefixRules => Limit::PrefixRules,
+        command::Limit::Folders => Limit::Folders,
+    }
+}
+
 fn describe_current(current_revision: u64) -> String {
     match current_revision {
         0 => "the condition does not hold: the key does not exist".to_owned(),
@@ -306,7 +312,8 @@ fn describe_current(current_revision: u64) -> String {
 }
 
 fn describe_quota(exceeded: &command::QuotaExceeded) -> String {
-    let (prefix, limit) = (String::from_utf8_lossy(&exceeded.prefix), exceeded.limit);
+    let prefix = String::from_utf8_lossy(&exceeded.prefix);
+    let limit = exceeded.limit;
     let unit = if exceeded.unit() == command::QuotaUnit::Keys { "keys" } else { "bytes" };
     format!(
         "`{prefix}` would exceed its quota of {limit} {unit}; delete keys, or have it raised with `balsa prefix put`"
@@ -324,6 +331,7 @@ fn describe_lost(replayed: bool) -> &'static str {
 }
 
 fn describe_checks(checks: &[Check]) -> String {
-    let failed: Vec<&str> = checks.iter().filter(|c| !c.ok).map(|c| c.detail.as_str()).collect();
+    let failed: Vec<&str> =
+        checks.iter().filter(|check| !check.ok).map(|check| check.detail.as_str()).collect();
     format!("not ready: {}", failed.join("; "))
 }

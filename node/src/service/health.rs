@@ -18,15 +18,23 @@ impl Service {
 
     /// Runs the readiness checks, and returns their results if all pass.
     pub(crate) fn check_ready(&self) -> Result<Vec<Check>, Error> {
-        let checks = checks(&self.handle.status(), self.view().damage(), self.metrics.flush_waits.get() != 0);
+        let status = self.handle.status();
+        let view = self.view();
+        let checks = vec![
+            member_check(&status),
+            leader_check(&status),
+            caught_up_check(&status, view.damage()),
+            vote_check(&status),
+            disk_check(&status, view.damage(), self.metrics.flush_waits.get() != 0),
+        ];
+
         if checks.iter().all(|check| check.ok) { Ok(checks) } else { Err(Error::NotReady(checks)) }
     }
 }
 
-fn checks(status: &Status, damage: Option<&str>, flush_waits: bool) -> Vec<Check> {
-    let check = |name: &str, ok: bool, detail: String| Check { name: name.to_owned(), ok, detail };
+fn member_check(status: &Status) -> Check {
     let waiting = status.waiting_for.clone();
-    let phase = match status.phase {
+    let detail = match status.phase {
         Phase::Bootstrapping => {
             waiting.unwrap_or_else(|| "is waiting for its peers to bootstrap a cluster".to_owned())
         }
@@ -38,7 +46,11 @@ fn checks(status: &Status, damage: Option<&str>, flush_waits: bool) -> Vec<Check
         Phase::Stopping => "is stopping".to_owned(),
         Phase::Running => "is a member".to_owned(),
     };
-    let leader = match (status.leader, status.leader_client_address()) {
+    Check { name: "member".to_owned(), ok: status.phase == Phase::Running, detail }
+}
+
+fn leader_check(status: &Status) -> Check {
+    let detail = match (status.leader, status.leader_client_address()) {
         (Some(id), _) if status.is_leader_disconnected => {
             format!("the leader {id} does not accept this node's connection; this node's log has the reason")
         }
@@ -46,33 +58,37 @@ fn checks(status: &Status, damage: Option<&str>, flush_waits: bool) -> Vec<Check
         (Some(id), None) => format!("the leader is {id}"),
         (None, _) => format!("no leader is known in term {}", status.term),
     };
+    Check { name: "leader".to_owned(), ok: status.leader.is_some() && !status.is_leader_disconnected, detail }
+}
+
+fn caught_up_check(status: &Status, damage: Option<&str>) -> Check {
     let behind = status.commit_index.0.saturating_sub(status.applied_index.0);
-    let caught_up = if status.caught_up {
+    let detail = if status.caught_up {
         format!("has caught up; {behind} committed entries are not applied yet")
     } else if damage.is_some() {
         "waits for the repair of its store".to_owned()
     } else {
         format!("has not caught up since it started; {behind} committed entries are not applied yet")
     };
+    Check { name: "caught_up".to_owned(), ok: status.caught_up, detail }
+}
+
+fn vote_check(status: &Status) -> Check {
     let awaits_vote = status.awaits_vote();
-    let vote = if awaits_vote { "is not a voter yet" } else { "is not waiting to become a voter" };
+    let detail = if awaits_vote { "is not a voter yet" } else { "is not waiting to become a voter" };
+    Check { name: "vote".to_owned(), ok: !awaits_vote, detail: detail.to_owned() }
+}
+
+fn disk_check(status: &Status, damage: Option<&str>, flush_waits: bool) -> Check {
     let own = status.members.iter().find(|member| Some(member.id) == status.node);
-    let disk_fault = match own.and_then(|member| member.impairment) {
+    let fault = match own.and_then(|member| member.impairment) {
         _ if damage.is_some() => damage,
         _ if flush_waits => Some("the store is waiting for disk space"),
         Some(Impairment::DiskFull) => Some("the disk is full"),
         Some(Impairment::DiskStalled) => Some("writes to the disk stall or fail"),
         _ => None,
     };
-    vec![
-        check("member", status.phase == Phase::Running, phase),
-        check("leader", status.leader.is_some() && !status.is_leader_disconnected, leader),
-        check("caught_up", status.caught_up, caught_up),
-        check("vote", !awaits_vote, vote.to_owned()),
-        check(
-            "disk",
-            disk_fault.is_none(),
-            disk_fault.unwrap_or("the store has enough disk space").to_owned(),
-        ),
-    ]
+
+    let detail = fault.unwrap_or("the store has enough disk space");
+    Check { name: "disk".to_owned(), ok: fault.is_none(), detail: detail.to_owned() }
 }

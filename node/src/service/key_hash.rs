@@ -50,11 +50,18 @@ impl Iterator for PageHashes {
     fn next(&mut self) -> Option<Self::Item> {
         let start = self.start.take()?;
         let scan = Scan::new(start.as_ref().map(|key| &key[..]), Bound::Unbounded);
-        Some(self.view.page_at(self.revision, scan, PAGE_KEYS_MAX, PAGE_BYTES_MAX).map(|page| {
-            self.hash = page.items.iter().fold(self.hash, |hash, (key, value)| hash_key(hash, key, value));
-            let last = page.items.last().filter(|_| page.more);
-            self.start = last.map(|(key, _)| Bound::Excluded(key.clone()));
-        }))
+        let page = match self.view.page_at(self.revision, scan, PAGE_KEYS_MAX, PAGE_BYTES_MAX) {
+            Ok(page) => page,
+            Err(error) => return Some(Err(error)),
+        };
+
+        for (key, value) in &page.items {
+            self.hash = hash_key(self.hash, key, value);
+        }
+        if page.more {
+            self.start = page.items.last().map(|(key, _)| Bound::Excluded(key.clone()));
+        }
+        Some(Ok(()))
     }
 }
 

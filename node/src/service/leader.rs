@@ -22,12 +22,17 @@ impl Service {
     /// lost.
     pub(crate) async fn monitor_leader(&self) {
         let limit = ELECTION_TIMEOUTS_MAX * self.limits.election_timeout;
-        let (mut leaderless_since, mut leader_changes) = (None, 0);
+        let mut leaderless_since = None;
+        let mut leader_changes = 0;
+
         loop {
+            // A leader that came and went between two checks also restarts the time.
             let status = self.handle.status();
             if status.leader.is_some() || status.leader_changes != leader_changes {
-                (leaderless_since, leader_changes) = (None, status.leader_changes);
+                leaderless_since = None;
+                leader_changes = status.leader_changes;
             }
+
             // Receivers are woken only while the leader is lost, so open streams cost nothing in a healthy
             // cluster.
             self.leader.is_lost.send_if_modified(|is_lost| {

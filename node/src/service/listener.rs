@@ -81,14 +81,18 @@ pub(crate) async fn listen(
     let state = watch::Sender::new(ListenerState::Serving);
     let rejections = Budget::new((limits.connections / 4).clamp(16, REJECTIONS_MAX));
     let listener = Arc::new(Listener { service: Arc::clone(&service), handler, rejections });
+
     tokio::select! {
         () = shutdown => {}
         never = listener.accept(&socket, &spawn, &state) => match never {},
     }
+
+    // Keep accepting for a moment, while responses tell the clients to reconnect elsewhere.
     state.send_replace(ListenerState::Leaving);
     service.begin_shutdown();
     let _ = timeout(limits.leave_time, listener.accept(&socket, &spawn, &state)).await;
 
+    // Each connection holds a receiver of `state`, so the channel closes when the last one has ended.
     drop(socket);
     state.send_replace(ListenerState::Draining);
     if timeout(limits.drain_timeout, state.closed()).await.is_err() {
@@ -127,11 +131,14 @@ impl<H: ConnectionHandler> Listener<H> {
                     continue;
                 }
             };
+
+            // The principal is unknown until the first request has been authenticated.
             let holder = Holder::new("", Some(address.ip()), ConnectionId::of(&stream));
             if let Some(permit) = self.service.connections.claim_unattributed(holder) {
                 spawn(Box::pin(Arc::clone(self).serve(stream, state.subscribe(), permit)));
                 continue;
             }
+
             metrics.reject(Rejected::Connections);
             metrics.reject_at(Limit::Connections);
             if let Some(permit) = self.rejections.claim(holder, 1) {
@@ -140,6 +147,7 @@ impl<H: ConnectionHandler> Listener<H> {
         }
     }
 
+    /// Serves a connection within the connection limit until it ends.
     async fn serve(
         self: Arc<Self>,
         stream: TcpStream,
@@ -157,6 +165,7 @@ impl<H: ConnectionHandler> Listener<H> {
             first = peek_first_byte(&stream, limits.idle_timeout) => first,
             _ = state.wait_for(|state| *state >= ListenerState::Draining) => None,
         };
+
         // The TLS handshake and request handling futures are boxed, so that a connection that never sends
         // anything needs little memory.
         if let Some(first) = first
@@ -165,6 +174,7 @@ impl<H: ConnectionHandler> Listener<H> {
             let id = stream.info().id;
             tokio::select! {
                 () = Box::pin(self.handler.serve(Connection { stream, state })) => {}
+                // This resolves if the node closes the connection, as when others need its memory.
                 _ = self.service.open_connections.open(id) => {}
             }
             self.service.open_connections.close(id);
@@ -172,18 +182,16 @@ impl<H: ConnectionHandler> Listener<H> {
         self.service.metrics.connections.dec();
     }
 
+    /// Responds once to a connection over the connection limit.
     async fn reject(self: Arc<Self>, stream: TcpStream, _permit: Claim) {
         let (stream, read_timeout) = match peek_first_byte(&stream, REJECT_READ_TIMEOUT).await {
             Some(first) => (self.open(stream, first, CLOSE_TIMEOUT).await, REJECT_READ_TIMEOUT),
             None => (Some(ClientStream::Plain(Socket(stream))), Duration::ZERO),
         };
-        if let Some(stream) = stream {
-            let _ = timeout(
-                read_timeout + self.service.limits.request_timeout + CLOSE_TIMEOUT,
-                self.handler.reject(stream, read_timeout),
-            )
-            .await;
-        }
+        let Some(stream) = stream else { return };
+
+        let time_limit = read_timeout + self.service.limits.request_timeout + CLOSE_TIMEOUT;
+        let _ = timeout(time_limit, self.handler.reject(stream, read_timeout)).await;
     }
 
     async fn open(&self, stream: TcpStream, first: u8, limit: Duration) -> Option<ClientStream> {

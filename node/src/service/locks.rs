@@ -47,6 +47,7 @@ const RELEASE_BACKOFF: Duration = Duration::from_millis(500);
 /// How long a failing lock request waits for the release of its queue entry, so that a stopping node can
 /// finish the release.
 const RELEASE_WAIT: Duration = Duration::from_secs(1);
+
 /// Detects that a client has disconnected while waiting for a lock.
 pub(crate) trait Disconnect: Sync {
     /// Resolves when the client disconnects.
@@ -80,6 +81,7 @@ impl LockWaiter<'_> {
             // exists.
             context.confirm_read().await.map_err(|_| WriteError::Unknown { why: UNCONFIRMED })?;
         }
+
         // A client that half-closes right after sending still wants its response, so a disconnect counts only
         // after a delay.
         let was_delayed = context.trace.started.elapsed() >= context.limits().request_timeout / 5;
@@ -90,6 +92,7 @@ impl LockWaiter<'_> {
         } else if is_queued || was_delayed {
             self.wait_while_connected(client).await?;
         }
+
         if is_queued && self.release_if_revoked() {
             return Err(Error::LockLost { replayed: self.replayed });
         }
@@ -111,6 +114,8 @@ impl LockWaiter<'_> {
             Ok(()) if client.is_disconnected().await => disconnected(),
             result => result,
         };
+
+        // After any other result, the entry may still be in the queue.
         if !matches!(result, Ok(()) | Err(Error::LockLost { .. } | Error::LockBusy { .. })) {
             // Release the lock queue entry in a separate task, because this request may be dropped with its
             // connection.
@@ -123,28 +128,13 @@ impl LockWaiter<'_> {
     /// Waits until the request's entry is first in the lock's queue, without changing anything. `if_stopping`
     /// is the error message if this node stops first.
     async fn wait_until_first(&self, if_stopping: &'static str) -> Result<(), Error> {
-        let (context, token) = (self.context, self.entry.token);
-        let started = context.trace.started;
+        let context = self.context;
+        let token = self.entry.token;
         let published = context.service.hub.published();
-        let gone = || {
-            if !self.replayed && started.elapsed() + CLOCK_SKEW >= self.wait {
-                Error::LockBusy { advice: ", and was not released while this request waited" }
-            } else {
-                Error::LockLost { replayed: self.replayed }
-            }
-        };
-        let check = |view: View| match view.lock_standing(&self.name, token) {
-            LockStatus::Held => Some(Ok(())),
-            // A missing lock queue entry counts as gone only once this node has applied the log entry that
-            // created it.
-            LockStatus::Gone if view.applied_index() >= token => Some(Err(gone())),
-            _ if view.damage().is_some() => Some(Err(WriteError::Unknown { why: UNCONFIRMED }.into())),
-            LockStatus::Waits | LockStatus::Gone => {
-                context.service.is_stopping().then_some(Err(WriteError::Unknown { why: if_stopping }.into()))
-            }
-        };
+        let check = |view: View| self.outcome_in(&view, if_stopping);
         let request_timeout = context.limits().request_timeout;
-        let deadline = started + self.wait + request_timeout;
+        let deadline = context.trace.started + self.wait + request_timeout;
+
         loop {
             let next_check = Instant::now() + CONTACT_CHECK_INTERVAL;
             if let Some(result) =
@@ -155,10 +145,42 @@ impl LockWaiter<'_> {
             if next_check >= deadline {
                 return Err(WriteError::Unknown { why: WAIT_EXPIRED }.into());
             }
+
             // Check contact with the cluster: on a partitioned node, the request would keep waiting although
             // it may already hold the lock.
             let contact = context.confirm_read_by(Instant::now() + request_timeout);
             contact.await.map_err(|_| WriteError::Unknown { why: UNCONFIRMED })?;
+        }
+    }
+
+    /// Returns the outcome of the wait according to `view`, or `None` if the request must keep waiting.
+    fn outcome_in(&self, view: &View, if_stopping: &'static str) -> Option<Result<(), Error>> {
+        let token = self.entry.token;
+        match view.lock_standing(&self.name, token) {
+            LockStatus::Held => return Some(Ok(())),
+            // A missing lock queue entry counts as gone only once this node has applied the log entry that
+            // created it. The token is the index of that log entry.
+            LockStatus::Gone if view.applied_index() >= token => return Some(Err(self.entry_gone())),
+            LockStatus::Waits | LockStatus::Gone => {}
+        }
+
+        if view.damage().is_some() {
+            return Some(Err(WriteError::Unknown { why: UNCONFIRMED }.into()));
+        }
+        if self.context.service.is_stopping() {
+            return Some(Err(WriteError::Unknown { why: if_stopping }.into()));
+        }
+        None
+    }
+
+    /// Returns the error for a request whose entry has left the queue. The store does not record why it left.
+    fn entry_gone(&self) -> Error {
+        // A retry cannot tell whether it timed out, because its entry's wait began with an earlier attempt.
+        let has_timed_out = !self.replayed && self.context.trace.started.elapsed() + CLOCK_SKEW >= self.wait;
+        if has_timed_out {
+            Error::LockBusy { advice: ", and was not released while this request waited" }
+        } else {
+            Error::LockLost { replayed: self.replayed }
         }
     }
 
@@ -168,26 +190,26 @@ impl LockWaiter<'_> {
     fn release_if_revoked(&self) -> bool {
         let caller = &self.context.caller;
         let has_token = caller.for_log().is_some_and(|caller| !caller.token.is_empty());
-        if !has_token
-            || caller
-                .reauthorized(&self.context.view())
-                .check(Permission::Lock, Scope::One(&self.name))
-                .is_ok()
-        {
+        if !has_token {
             return false;
         }
+
+        let current = caller.reauthorized(&self.context.view());
+        if current.check(Permission::Lock, Scope::One(&self.name)).is_ok() {
+            return false;
+        }
+
+        // The caller has lost the permission to release the lock itself.
         tokio::spawn(self.release_as(Some(Caller { name: "root".to_owned(), ..Caller::default() })));
         true
     }
 
+    /// Returns a future that removes the request's entry on behalf of `caller`, and can outlive the request.
     fn release_as(&self, caller: Option<Caller>) -> impl Future<Output = ()> + use<> {
         let operation =
             Operation::ReleaseLock(ReleaseLock { name: self.name.clone(), token: self.entry.token });
-        release(
-            Arc::clone(&self.context.service),
-            Command { caller, ..Command::of(operation) },
-            Some(RELEASE_TIMEOUT),
-        )
+        let command = Command { caller, ..Command::of(operation) };
+        release(Arc::clone(&self.context.service), command, Some(RELEASE_TIMEOUT))
     }
 }
 
@@ -206,12 +228,11 @@ async fn release(service: Arc<Service>, command: Command, timeout: Option<Durati
     let started = Instant::now();
     loop {
         match service.handle.write(&command, Instant::now() + service.limits.request_timeout).await {
-            Ok(_)
-            | Err(WriteError::Unavailable(
+            Ok(_) => return,
+            // This node will not propose anything again.
+            Err(WriteError::Unavailable(
                 Unavailable::Stopping | Unavailable::Removed { .. } | Unavailable::Diverged { .. },
-            )) => {
-                return;
-            }
+            )) => return,
             Err(_) if timeout.is_some_and(|timeout| started.elapsed() >= timeout) => return,
             Err(_) => tokio::time::sleep(RELEASE_BACKOFF).await,
         }

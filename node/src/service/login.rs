@@ -16,10 +16,12 @@ impl RequestContext {
     pub(crate) async fn log_in(&self, password: &Password) -> Result<Option<String>, Error> {
         let service = &self.service;
         let Some(tls) = &service.tls else { return Ok(None) };
-        let find = || self.view().access().users().get(&password.user).cloned();
+        let find_user = || self.view().access().users().get(&password.user).cloned();
         let has_users = || !self.view().access().users().is_empty();
         let is_protected = service.accepts_secrets(self.trace.connection);
-        match find() {
+
+        // A client whose password was checked before needs neither bcrypt nor a quorum.
+        match find_user() {
             Some(user)
                 if is_protected
                     && service.passwords.is_verified(&self.fingerprints(tls, &password.text, &user)) =>
@@ -29,18 +31,23 @@ impl RequestContext {
             None if password.user.is_empty() || !service.is_authentication_enabled() => return Ok(None),
             _ => {}
         }
-        // This node may not have applied the user or its new password yet.
+
+        // This node may not have applied the user or its new password yet. A missing quorum matters only if
+        // there are users.
         let caught_up = self.confirm_read().await;
         if !has_users() {
             return Ok(None);
         }
         caught_up?;
-        if let Some(user) = find().filter(|user| is_protected && !user.hash.is_empty()) {
+
+        if let Some(user) = find_user().filter(|user| is_protected && !user.hash.is_empty()) {
             if self.has_password(&user, &password.text).await? {
                 return Ok(Some(login_token::issue(tls, &password.user, &user)));
             }
             self.trace.notes().change = Some(format!("none: wrong password for user {}", password.user));
         }
+
+        // The error is the same for an unknown user, so that it does not reveal which users exist.
         if is_token(&secrets::bare_token(password.text.as_bytes())) {
             Ok(None)
         } else if is_protected {
@@ -57,12 +64,23 @@ impl RequestContext {
 
     /// Returns whether a user already has this password.
     pub(crate) async fn has_password(&self, user: &User, password: &str) -> Result<bool, Error> {
-        let Some(tls) = self.service.tls.as_ref().filter(|_| !user.hash.is_empty()) else { return Ok(false) };
-        let (pair, fingerprints) =
-            ((password.to_owned(), user.hash.clone()), self.fingerprints(tls, password, user));
-        Ok(self.service.passwords.verify(pair, fingerprints, self.trace.holder(), self.deadline()).await?)
+        let Some(tls) = &self.service.tls else { return Ok(false) };
+        if user.hash.is_empty() {
+            return Ok(false);
+        }
+
+        let fingerprints = self.fingerprints(tls, password, user);
+        let verifying = self.service.passwords.verify(
+            password.to_owned(),
+            user.hash.clone(),
+            fingerprints,
+            self.trace.holder(),
+            self.deadline(),
+        );
+        Ok(verifying.await?)
     }
 
+    /// Returns MACs of a password and a hash, by which a check is remembered without storing the password.
     fn fingerprints(&self, tls: &ClientTls, password: &str, user: &User) -> Fingerprints {
         let address = self.trace.connection.peer_address.map(|address| address.ip());
         let of = |client: &str| tls.mac(format!("check {client} {} {password}", user.hash).as_bytes());

@@ -52,11 +52,8 @@ impl AsRef<[u8]> for UnsentChunk {
 impl RequestContext {
     /// Starts a long read. Fails if it cannot start by the request's deadline.
     pub(crate) async fn start_long_read(&self) -> Result<LongRead, Error> {
-        self.long_read_by(
-            self.deadline().into(),
-            self.service.limiters.long_reads.acquire(self.trace.holder()),
-        )
-        .await
+        let permit = self.service.limiters.long_reads.acquire(self.trace.holder());
+        self.long_read_by(self.deadline().into(), permit).await
     }
 
     /// Starts a long read, and waits for its turn as long as another one can last.
@@ -127,6 +124,9 @@ impl LongRead {
                 tracing::warn!(reason, "a large response was not sent completely");
             }
         });
+
+        // The task marks a complete response with `None`. If the channel closes without that, the task has
+        // failed.
         stream::unfold(Some(receiver), |receiver| async {
             let mut receiver = receiver?;
             match receiver.recv().await {
@@ -141,40 +141,53 @@ impl LongRead {
     where
         I: Iterator<Item = Result<Bytes, Error>> + Send + 'static,
     {
-        let stall = self.service.limits.response_stall;
         // Each chunk holds a receiver until it has been sent.
         let unsent = watch::Sender::new(());
         loop {
-            let started = Instant::now();
-            let reserved = loop {
-                // Without reading ahead, all long reads together fit into the memory budget, even with the
-                // largest values.
-                let room = async {
-                    if !self.service.may_read_ahead() {
-                        unsent.closed().await;
-                    }
-                    sender.reserve().await
-                };
-                if let Ok(reserved) = timeout(CONTENDED_STALL.min(stall), room).await {
-                    break reserved;
-                }
-                if started.elapsed() >= stall || self.service.limiters.long_reads.is_contended() {
-                    return Err(format!("the client stopped reading for {:.0?}", started.elapsed()));
-                }
-            };
             // A client may cancel its request at any time.
-            let Ok(slot) = reserved else { return Ok(()) };
+            let Some(slot) = self.wait_for_client(sender, &unsent).await? else { return Ok(()) };
             if Instant::now() >= self.deadline {
                 return Err(format!("the response took longer than {DURATION_MAX:?}"));
             }
+
             let (chunk, rest) = self.next(chunks).await.map_err(|error| error.to_string())?;
             let Some(chunk) = chunk else {
                 slot.send(None);
                 return Ok(());
             };
+
             let bytes = self.service.track_chunk(self.holder, chunk.map_err(|error| error.to_string())?);
             slot.send(Some(Bytes::from_owner(UnsentChunk { bytes, _unsent: unsent.subscribe() })));
             chunks = rest;
+        }
+    }
+
+    /// Waits until the client is ready for another chunk, and reserves its place in the channel. Returns
+    /// `None` if the client has gone, and fails if it has stopped reading.
+    async fn wait_for_client<'s>(
+        &self,
+        sender: &'s mpsc::Sender<Option<Bytes>>,
+        unsent: &watch::Sender<()>,
+    ) -> Result<Option<mpsc::Permit<'s, Option<Bytes>>>, String> {
+        let stall = self.service.limits.response_stall;
+        let started = Instant::now();
+        loop {
+            // Without reading ahead, all long reads together fit into the memory budget, even with the
+            // largest values.
+            let ready = async move {
+                if !self.service.may_read_ahead() {
+                    unsent.closed().await;
+                }
+                sender.reserve().await
+            };
+            if let Ok(reserved) = timeout(CONTENDED_STALL.min(stall), ready).await {
+                return Ok(reserved.ok());
+            }
+
+            // A client gets less time while others wait for a permit.
+            if started.elapsed() >= stall || self.service.limiters.long_reads.is_contended() {
+                return Err(format!("the client stopped reading for {:.0?}", started.elapsed()));
+            }
         }
     }
 }

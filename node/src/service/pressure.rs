@@ -37,10 +37,13 @@ impl RequestContext {
     /// Charges the connection to the caller's principal, which was unknown when the connection was accepted.
     /// Fails if the rest of the reserve must be left to other principals. The connection must then be closed.
     pub(crate) fn claim_connection(&self) -> Result<(), Error> {
-        let (service, holder, name) = (&self.service, self.trace.holder(), self.caller.name());
+        let service = &self.service;
+        let holder = self.trace.holder();
+        let name = self.caller.name();
         if name == ANONYMOUS || !service.connections.is_charging() {
             return Ok(());
         }
+
         let is_admitted =
             service.open_connections.attribute(holder.connection, || service.connections.attribute(holder));
         service.connections.note_name(holder, name);
@@ -55,54 +58,26 @@ impl RequestContext {
     /// Describes the limits and quotas that are nearly reached, as far as the caller may know.
     pub(crate) fn pressure_findings(&self, view: &View) -> Vec<Finding> {
         let caller = self.caller.reauthorized(view);
-        let finding = |code: &str, sentence, text: &str, run: &str| {
-            let steps = vec![Step { text: format!("{text}:"), run: format!("balsa {run}") }];
-            Finding {
-                code: code.to_owned(),
-                tone: Tone::Warning,
-                slots: Vec::new(),
-                for_ms: None,
-                sentence,
-                steps,
-            }
-        };
-        let describe = |CrowdedTable { what, limit, heaviest, held }: CrowdedTable, has_shares| {
-            let who = name_for(&caller, &heaviest);
-            let sentence = format!(
-                "The limit of {limit} {what} is nearly or fully reached, and {who} holds {held} of them."
-            );
-            if has_shares {
-                return finding("BalsaLimitNear", sentence, "See what the callers do", "top");
-            }
-            let sentence = format!(
-                "{sentence} Below feature level {SHARES_LEVEL}, no share is reserved for the others."
-            );
-            let text = "Raise the level, which rules out a rollback to 0.4";
-            finding("BalsaLimitNear", sentence, text, &format!("feature-level {SHARES_LEVEL}"))
-        };
-        let has_shares = view.position().level() >= SHARES_LEVEL;
-        let mut findings =
-            Vec::from_iter(view.crowded_tables().iter().map(|table| describe(table.clone(), has_shares)));
-        findings.extend(self.service.crowded_table_space(view).map(|table| describe(table, true)));
-        findings.extend(self.service.crowded_budgets().map(|budget| {
-            let (finding, slot) = (describe(budget, true), self.status().slot);
-            Finding { slots: vec![slot], sentence: format!("Slot {slot}: {}", finding.sentence), ..finding }
-        }));
+        let mut findings = Vec::new();
 
-        let mut filling = view.quotas();
-        filling
-            .retain(|quota| used_percent(quota) >= FILLING_PERCENT && caller.may_read_prefix(&quota.prefix));
-        filling.sort_by_key(used_percent);
-        findings.extend(filling.iter().rev().take(NAMED_PREFIXES).map(|quota| {
-            let prefix = String::from_utf8_lossy(&quota.prefix);
-            let sentence = format!("`{}` uses {}% of its quota.", prefix.escape_debug(), used_percent(quota));
-            finding(
-                "BalsaQuotaFilling",
-                sentence,
-                "Delete keys, or raise the limit. See all limits and their use",
-                "prefix list",
-            )
-        }));
+        // The store's tables are the same on all members.
+        let has_shares = view.position().level() >= SHARES_LEVEL;
+        for table in view.crowded_tables() {
+            findings.push(limit_finding(&caller, table, has_shares));
+        }
+        for table in self.service.crowded_table_space(view) {
+            findings.push(limit_finding(&caller, &table, true));
+        }
+
+        // The budgets belong to this node, so their findings name its slot.
+        for budget in self.service.crowded_budgets() {
+            let finding = limit_finding(&caller, &budget, true);
+            let slot = self.status().slot;
+            let sentence = format!("Slot {slot}: {}", finding.sentence);
+            findings.push(Finding { slots: vec![slot], sentence, ..finding });
+        }
+
+        findings.extend(quota_findings(&caller, view));
         findings.extend(self.service.declared_prefixes.load().findings(&caller));
         findings.extend(self.throttling_note(&caller));
         findings
@@ -112,6 +87,7 @@ impl RequestContext {
     fn throttling_note(&self, caller: &Caller) -> Option<Finding> {
         let status = self.status();
         let names = status.space.as_ref()?.throttled.iter().map(|name| name_for(caller, name));
+        // The set merges all principals that the caller may not know into one entry.
         let names = Vec::from_iter(BTreeSet::from_iter(names)).join(", ");
         if names.is_empty() {
             return None;
@@ -122,6 +98,44 @@ impl RequestContext {
         let steps = Vec::from_iter(caller.rights().is_admin().then_some(step));
         Some(Finding::note("BalsaWriterThrottled", sentence, steps))
     }
+}
+
+/// Describes a limit that one principal has nearly reached. `has_shares` is whether the others still get a
+/// share.
+fn limit_finding(caller: &Caller, table: &CrowdedTable, has_shares: bool) -> Finding {
+    let CrowdedTable { what, limit, heaviest, held } = table;
+    let who = name_for(caller, heaviest);
+    let sentence =
+        format!("The limit of {limit} {what} is nearly or fully reached, and {who} holds {held} of them.");
+    if has_shares {
+        return warning("BalsaLimitNear", sentence, "See what the callers do", "top");
+    }
+
+    let sentence =
+        format!("{sentence} Below feature level {SHARES_LEVEL}, no share is reserved for the others.");
+    let advice = "Raise the level, which rules out a rollback to 0.4";
+    warning("BalsaLimitNear", sentence, advice, &format!("feature-level {SHARES_LEVEL}"))
+}
+
+/// Describes the fullest quotas among the prefixes that the caller may read.
+fn quota_findings(caller: &Caller, view: &View) -> Vec<Finding> {
+    let mut filling = view.quotas();
+    filling.retain(|quota| used_percent(quota) >= FILLING_PERCENT && caller.may_read_prefix(&quota.prefix));
+    filling.sort_by_key(used_percent);
+
+    let describe = |quota: &QuotaUse| {
+        let prefix = String::from_utf8_lossy(&quota.prefix);
+        let sentence = format!("`{}` uses {}% of its quota.", prefix.escape_debug(), used_percent(quota));
+        let advice = "Delete keys, or raise the limit. See all limits and their use";
+        warning("BalsaQuotaFilling", sentence, advice, "prefix list")
+    };
+    filling.iter().rev().take(NAMED_PREFIXES).map(describe).collect()
+}
+
+/// Creates a warning with one step, which is to run a subcommand of `balsa`.
+fn warning(code: &str, sentence: String, advice: &str, subcommand: &str) -> Finding {
+    let steps = vec![Step { text: format!("{advice}:"), run: format!("balsa {subcommand}") }];
+    Finding { code: code.to_owned(), tone: Tone::Warning, slots: Vec::new(), for_ms: None, sentence, steps }
 }
 
 /// Names a principal, if the caller may know of it.

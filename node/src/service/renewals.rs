@@ -49,6 +49,7 @@ pub(super) struct Renewal<'a> {
     pub(super) deadline: Instant,
 }
 
+/// The batches of this node's lease renewals.
 #[derive(Default)]
 pub(super) struct Renewals {
     state: Mutex<State>,
@@ -70,6 +71,7 @@ struct State {
     is_concurrent: bool,
 }
 
+/// The renewals of one caller that will share a log entry. `leases` and `waiters` have the same order.
 struct Batch {
     caller: Option<Caller>,
     deadline: Instant,
@@ -100,6 +102,7 @@ impl Renewals {
         *is_concurrent |= *pending > 0;
         *pending += 1;
 
+        // A renewal times out with its batch, so the batch's deadline must not be later, or much earlier.
         let fitting = open.iter().rposition(|batch| {
             batch.leases.len() < BATCH_MAX
                 && batch.caller.as_ref() == caller
@@ -109,10 +112,13 @@ impl Renewals {
             open.push(Batch { caller: caller.cloned(), deadline, leases: Vec::new(), waiters: Vec::new() });
             open.len() - 1
         });
-        let (batch, (sender, outcome)) = (&mut open[at], oneshot::channel());
+        let batch = &mut open[at];
+        let (sender, outcome) = oneshot::channel();
         batch.leases.push(lease);
         batch.waiters.push((connection, sender));
 
+        // Bring the proposal forward if this renewal cannot wait until then. The task for the later time
+        // finds that `due` has changed, and does nothing.
         if due.is_none_or(|due| now < due) {
             let is_urgent = !*is_concurrent
                 || batch.leases.len() == BATCH_MAX
@@ -133,6 +139,8 @@ impl Renewals {
         if Instant::now() < due {
             tokio::time::sleep_until(due.into()).await;
         }
+
+        // Wait for the previous commit, so that more renewals can gather, but not for long.
         let turn = tokio::time::timeout(WAIT_MAX, self.turn.lock()).await;
         let batches = {
             let mut state = self.state.lock();
@@ -143,6 +151,7 @@ impl Renewals {
             state.is_concurrent = count_renewals(&state.open) > 1;
             std::mem::take(&mut state.open)
         };
+
         let is_shared = (2..BATCH_MAX).contains(&count_renewals(&batches));
         join_all(batches.into_iter().map(|batch| self.commit(&handle, batch))).await;
         if is_shared && turn.is_ok() {
@@ -150,6 +159,7 @@ impl Renewals {
         }
     }
 
+    /// Proposes one batch, and sends each renewal its outcome.
     async fn commit(&self, handle: &Handle, Batch { caller, deadline, leases, waiters }: Batch) {
         let progress = WriteProgress::start();
         let command = Command { caller, ..Command::of(Operation::KeepLeases(KeepLeases { leases })) };
@@ -157,9 +167,12 @@ impl Renewals {
             Ok(Reply { result: Some(CommandResult::LeasesKept(kept)), .. }) => {
                 kept.replies.into_iter().map(Ok).collect()
             }
+            // The whole command has failed or was rejected.
             shared => vec![shared; waiters.len()],
         };
-        let (now, mut state) = (Instant::now(), self.state.lock());
+
+        let now = Instant::now();
+        let mut state = self.state.lock();
         state.pending -= waiters.len();
         for ((connection, sender), outcome) in waiters.into_iter().zip(outcomes) {
             state.renewed.insert(connection, now);

@@ -17,14 +17,16 @@ impl RequestContext {
     pub(crate) async fn reserve_response<T>(&self, result: T, bytes: usize) -> Result<Option<T>, Error> {
         let reserve = || {
             let reservation = &mut self.trace.notes().reservation;
-            *reservation = reservation
-                .take()
-                .or_else(|| self.service.limiters.responses.claim(self.trace.holder(), bytes));
+            if reservation.is_none() {
+                *reservation = self.service.limiters.responses.claim(self.trace.holder(), bytes);
+            }
             reservation.is_some()
         };
         if reserve() {
             return Ok(Some(result));
         }
+
+        // Free the data before waiting.
         drop(result);
         while Instant::now() + POLL_INTERVAL < self.deadline() {
             tokio::time::sleep(POLL_INTERVAL).await;

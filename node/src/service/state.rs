@@ -15,7 +15,7 @@ use super::limits::limiters::Limiters;
 use super::limits::settings::{ConnectionLimits, Limits};
 use super::limits::unread::OpenConnections;
 use super::telemetry::audit::{AuditLog, Entry};
-use super::telemetry::trace::{RequestSummary, RequestTrace, SlowLog};
+use super::telemetry::trace::{Notes, RequestSummary, RequestTrace, SlowLog};
 use super::telemetry::traffic::TrafficLog;
 use crate::fair::{Budget, Holder};
 use crate::metrics::Metrics;
@@ -30,8 +30,7 @@ use balsa_store::{Reader, View};
 use balsa_tls::ClientTls;
 use balsa_wire::backup_status::{BackupStatus, NewestBackup};
 use balsa_wire::usage::{Load, NodeTraffic};
-use balsa_wire::verdict::Finding;
-use balsa_wire::verdict::Place;
+use balsa_wire::verdict::{Finding, Place};
 use bytes::Bytes;
 use hyper::header::{HeaderMap, HeaderValue};
 use std::sync::Arc;
@@ -70,9 +69,9 @@ pub(crate) struct BackupReport {
 impl BackupReport {
     /// Returns the status with its age at `now_ms`. The age keeps growing even if the scheduler hangs.
     pub(crate) fn at(&self, now_ms: u64) -> BackupStatus {
+        let since_ms = self.status.newest.as_ref().map_or(self.configured_ms, |newest| newest.time_ms);
         let mut status = self.status.clone();
-        status.age_ms =
-            now_ms.saturating_sub(status.newest.as_ref().map_or(self.configured_ms, |newest| newest.time_ms));
+        status.age_ms = now_ms.saturating_sub(since_ms);
         status
     }
 
@@ -348,38 +347,47 @@ impl Service {
         trace: &RequestTrace,
         request: &RequestSummary<'_>,
     ) -> Option<HeaderValue> {
-        let RequestSummary { method, route, path, status, error } = *request;
+        let RequestSummary { method, route, status, error, .. } = *request;
         let notes = std::mem::take(&mut *trace.notes());
+
         if let Some(error) = error {
             self.count_rejection(error);
             if let Some(why) = &error.internal {
                 tracing::error!(method, route, why, "a request failed with an internal error");
             }
         }
-        let denied = error.and_then(|error| error.denied.as_deref());
-        if let Some(caller) = denied.map(|denied| denied.caller_name()).or(notes.audited_caller.as_deref()) {
-            let why = denied.map(ToString::to_string);
-            let entry = Entry {
-                caller,
-                connection: trace.connection,
-                method,
-                path,
-                status,
-                why: why.as_deref(),
-                change: notes.change.as_deref(),
-                deletion: notes.deletion.as_ref(),
-                revisions: &notes.revisions,
-            };
-            self.audit.record(&self.metrics, &entry);
-        }
+        self.audit_request(trace, request, &notes);
+
         let now = Instant::now();
         self.traffic.record(trace.source(), &Load { requests: 1.0, ..notes.load }, now - self.started);
         let total = now - trace.started;
         tracing::trace!(status, ?total, "request finished");
+
         if notes.timings.busy(total) < self.limits.slow_request {
             return None;
         }
         self.slow_log.record(&trace.source(), request, notes.timings, total)
+    }
+
+    /// Writes a line to the audit log if the request was denied, or its handler has marked it.
+    fn audit_request(&self, trace: &RequestTrace, request: &RequestSummary<'_>, notes: &Notes) {
+        let denied = request.error.and_then(|error| error.denied.as_deref());
+        let caller = denied.map(|denied| denied.caller_name()).or(notes.audited_caller.as_deref());
+        let Some(caller) = caller else { return };
+
+        let why = denied.map(ToString::to_string);
+        let entry = Entry {
+            caller,
+            connection: trace.connection,
+            method: request.method,
+            path: request.path,
+            status: request.status,
+            why: why.as_deref(),
+            change: notes.change.as_deref(),
+            deletion: notes.deletion.as_ref(),
+            revisions: &notes.revisions,
+        };
+        self.audit.record(&self.metrics, &entry);
     }
 
     /// Returns the traffic that this node has served recently.

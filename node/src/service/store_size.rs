@@ -65,10 +65,11 @@ impl Service {
         self.metrics.store_total_bytes.set(gauge(size.total_bytes));
         self.metrics.store_in_use_bytes.set(gauge(size.in_use_bytes));
         self.metrics.store_quota_bytes.set(gauge(size.quota_bytes));
+
         let view = self.view();
-        self.metrics
-            .quota_used_percent
-            .set(gauge(view.quotas().iter().map(used_percent).max().unwrap_or_default()));
+        let fullest_percent = view.quotas().iter().map(used_percent).max().unwrap_or_default();
+        self.metrics.quota_used_percent.set(gauge(fullest_percent));
+
         let crowded = self.crowded_budgets().chain(self.crowded_table_space(&view)).count();
         self.metrics.limits_near.set(gauge((view.crowded_tables().len() + crowded) as u64));
         &self.metrics

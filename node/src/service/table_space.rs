@@ -20,7 +20,10 @@ impl RequestContext {
     pub(super) fn table_bytes_max(&self, operation: &Operation, request: Option<&RequestId>) -> Option<u64> {
         let adds_row =
             request.is_some() || matches!(operation, Operation::GrantLease(_) | Operation::AcquireLock(_));
-        adds_row.then(|| self.service.table_bytes_max(&self.view(), self.caller.rights()))?
+        if !adds_row {
+            return None;
+        }
+        self.service.table_bytes_max(&self.view(), self.caller.rights())
     }
 }
 
@@ -33,15 +36,20 @@ impl Service {
             (Table::IdempotencyKeys, "bytes for idempotency keys"),
             (Table::SessionReplies, "bytes for replies in sessions"),
         ];
-        tables.into_iter().filter_map(move |(table, what)| {
-            let crowded = view.table_space().owners(table).into_iter().filter_map(|owner| {
-                let limit =
-                    usize::try_from(self.table_bytes_max(view, &view.access().rights_of(&owner))?).ok()?;
-                let held = view.table_space().bytes_of(table, &owner);
-                (held >= limit / 5 * 4).then_some(CrowdedTable { what, limit, heaviest: owner, held })
-            });
-            crowded.max_by_key(|table| table.held)
-        })
+        tables.into_iter().filter_map(move |(table, what)| self.heaviest_crowding(view, table, what))
+    }
+
+    /// Returns the largest use of a table among the principals that have used 80% of their space in it.
+    fn heaviest_crowding(&self, view: &View, table: Table, what: &'static str) -> Option<CrowdedTable> {
+        let crowding_of = |owner: String| {
+            let rights = view.access().rights_of(&owner);
+            let limit = usize::try_from(self.table_bytes_max(view, &rights)?).ok()?;
+            let held = view.table_space().bytes_of(table, &owner);
+            (held >= limit / 5 * 4).then_some(CrowdedTable { what, limit, heaviest: owner, held })
+        };
+
+        let owners = view.table_space().owners(table);
+        owners.into_iter().filter_map(crowding_of).max_by_key(|crowded| crowded.held)
     }
 
     /// Returns a principal's space in each table. There is no limit without prefix rules, or for an

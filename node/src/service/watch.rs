@@ -14,7 +14,9 @@ use super::caller::Caller;
 use super::context::RequestContext;
 use super::error::Error;
 use super::limits::unread::UnreadGuard;
-use crate::watch::{Cursor, EndReason, Filter, Next, RegisterError, Registration, Revision, WithoutQuorum};
+use crate::watch::{
+    Cursor, EndReason, Filter, Head, Next, RegisterError, Registration, Revision, WithoutQuorum,
+};
 use balsa_store::HistoryError;
 
 /// The ways in which the users of a [`Watch`] differ.
@@ -77,7 +79,8 @@ impl RequestContext {
     pub(crate) fn watch(&self, filter: Filter, options: WatchOptions) -> Result<Watch, RegisterError> {
         let watcher = Watcher::new(self);
         let mut registration = watcher.register(filter)?;
-        let (cursor, proofs_seen) = (registration.cursor(0), registration.head().proofs);
+        let cursor = registration.cursor(0);
+        let proofs_seen = registration.head().proofs;
         Ok(Watch { watcher, registration, options, cursor, proofs_seen, unread: None })
     }
 }
@@ -94,36 +97,44 @@ impl Watch {
         self.proofs_seen = self.registration.head().proofs;
     }
 
-    /// Waits for the next update, which the caller gets only if it passes the permission check `may`. The
+    /// Waits for the next update, which the caller gets only if it passes the permission check. The
     /// previous update must have been sent. Not cancel-safe.
-    pub(crate) async fn next(&mut self, may: impl Fn(&Caller) -> Result<(), AccessError>) -> Update {
+    pub(crate) async fn next(&mut self, check: impl Fn(&Caller) -> Result<(), AccessError>) -> Update {
+        // The previous update has been sent, but the rest of its page of history is still unread.
         if self.cursor.backlog().next().is_none() {
             self.unread = None;
         }
+
         loop {
+            // Listen before reading the hub's state, so that no wake-up is lost.
             let news = self.registration.listen();
             let head = self.registration.head();
             if let Some(reason) = self.registration.ended(&head, self.options.without_quorum) {
                 return Update::Ended(Ending::Cancelled(reason));
             }
+
+            // Authorize after taking the events, so that none is newer than the roles that allow it.
             let next = self.registration.next(&mut self.cursor, &head);
             if self.watcher.reauthorize() == Permissions::Expired {
                 return Update::Ended(Ending::Expired);
             }
             let until = self.options.until.unwrap_or(u64::MAX);
-            match (next, may(self.watcher.caller())) {
-                (Next::Revision(revision), _) if revision.revision > until => {
-                    return Update::Ended(Ending::Complete(until));
-                }
-                (_, Err(denied)) => return Update::Ended(Ending::Denied(denied)),
-                (Next::Revision(revision), Ok(())) => {
+            if matches!(&next, Next::Revision(revision) if revision.revision > until) {
+                return Update::Ended(Ending::Complete(until));
+            }
+            if let Err(denied) = check(self.watcher.caller()) {
+                return Update::Ended(Ending::Denied(denied));
+            }
+
+            match next {
+                Next::Revision(revision) => {
                     if self.options.sends_events && self.unread.is_none() {
                         self.unread = self.watcher.track_events(&revision.events);
                     }
                     return Update::Events(revision);
                 }
                 // Boxed so that this rare path does not enlarge every watcher's future.
-                (Next::Behind, Ok(())) => match Box::pin(self.read_history()).await {
+                Next::Behind => match Box::pin(self.read_history()).await {
                     Ok(Ok(())) => {}
                     Ok(Err(HistoryError::Compacted { oldest })) => return Update::Compacted { oldest },
                     Ok(Err(error)) => {
@@ -132,20 +143,10 @@ impl Watch {
                     }
                     Err(error) => return Update::Ended(Ending::Failed(error)),
                 },
-                (Next::Wait, Ok(())) if head.newest.revision >= until => {
-                    return Update::Ended(Ending::Complete(until));
-                }
-                (Next::Wait, Ok(())) if self.proofs_seen != head.proofs => {
-                    self.proofs_seen = head.proofs;
-                    // A watch that starts at a future revision has not reached its own position yet.
-                    let after = self.cursor.after();
-                    return Update::Progress(if after > head.newest.revision { head.proven } else { after });
-                }
-                // The hub reports damage only once, which may have been before this watch began.
-                (Next::Wait, Ok(())) if self.watcher.is_store_damaged() => {
-                    return Update::Ended(Ending::Cancelled(EndReason::Damaged));
-                }
-                (Next::Wait, Ok(())) => {
+                Next::Wait => {
+                    if let Some(update) = self.idle_update(&head, until) {
+                        return update;
+                    }
                     if !self.registration.changed(news).await {
                         return Update::Ended(Ending::Cancelled(EndReason::Stopping));
                     }
@@ -154,9 +155,31 @@ impl Watch {
         }
     }
 
+    /// Returns the update for a watch that has no events to send, or `None` if it must wait for changes.
+    fn idle_update(&mut self, head: &Head, until: u64) -> Option<Update> {
+        if head.newest.revision >= until {
+            return Some(Update::Ended(Ending::Complete(until)));
+        }
+
+        if self.proofs_seen != head.proofs {
+            self.proofs_seen = head.proofs;
+            // A watch that starts at a future revision has not reached its own position yet.
+            let after = self.cursor.after();
+            return Some(Update::Progress(if after > head.newest.revision { head.proven } else { after }));
+        }
+
+        // The hub reports damage only once, which may have been before this watch began.
+        if self.watcher.is_store_damaged() {
+            return Some(Update::Ended(Ending::Cancelled(EndReason::Damaged)));
+        }
+        None
+    }
+
     /// Reads the cursor's next page of history.
     async fn read_history(&mut self) -> Result<Result<(), HistoryError>, Error> {
         self.unread = None; // The client is not to blame for the wait.
+
+        // The cursor moves to the blocking pool and back, which is why `next` is not cancel-safe.
         let mut cursor = std::mem::replace(&mut self.cursor, self.registration.cursor(0));
         let WatchOptions { prepare, until, .. } = self.options;
         let reading = self.watcher.read_history(move |_, view| {
@@ -167,6 +190,7 @@ impl Watch {
             cursor.page().for_each(|revision| prepare(revision, cursor.filter()));
             (read, cursor)
         });
+
         let read;
         (read, self.cursor) = reading.await?;
         if self.options.sends_events {

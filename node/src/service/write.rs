@@ -15,6 +15,7 @@ use balsa_store::RENEWAL_BATCHES_LEVEL;
 use balsa_store::access::ANONYMOUS;
 use balsa_store::command::{self, Command, CommandResult, Forbidden, Operation, Priority, Reply, RequestId};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The optional parts of a write.
 #[derive(Default)]
@@ -77,12 +78,17 @@ impl RequestContext {
         operation: Operation,
         options: WriteOptions<'_>,
     ) -> Result<(T, bool), Error> {
+        // The write counts as in flight until this function returns.
         let _permit = match options.permit {
             Some(_) => None,
             None => Some(self.admit_as(operation.priority(), operation.encoded_len())?),
         };
+
         self.trace.uses(traffic::keys_of(&operation));
         let caller = self.authorize_write(&operation).await?;
+
+        // The command names its caller, so that the store can authorize it again if roles change before it is
+        // applied.
         let mut command = Command {
             table_bytes_max: self.table_bytes_max(&operation, options.request_id.as_ref()),
             request: self.caller.scope_request_id(options.request_id),
@@ -93,6 +99,7 @@ impl RequestContext {
         if options.reverts.is_some() {
             command.provenance.get_or_insert_default().reverts = options.reverts;
         }
+
         let (result, replayed) = self.execute(&mut command).await?;
         if !replayed {
             self.audit_deletion(&command, &result);
@@ -112,13 +119,13 @@ impl RequestContext {
         bytes: usize,
     ) -> Result<WritePermit<'_>, Error> {
         self.admit(bytes).or_else(|error| {
-            let priority = priority
-                .filter(|priority| *priority != Priority::Administration || self.caller.rights().is_admin());
-            priority
-                .and_then(|priority| {
-                    self.service.limiters.admission.admit_reserved(self.trace.holder(), priority)
-                })
-                .ok_or(error)
+            let Some(priority) = priority else { return Err(error) };
+
+            // The write has not been authorized yet, so any caller could otherwise use up this reserve.
+            if priority == Priority::Administration && !self.caller.rights().is_admin() {
+                return Err(error);
+            }
+            self.service.limiters.admission.admit_reserved(self.trace.holder(), priority).ok_or(error)
         })
     }
 
@@ -132,6 +139,7 @@ impl RequestContext {
         if self.must_authorize_effects(operation) {
             return Box::pin(self.authorize_effects(operation)).await;
         }
+
         let check = |caller: &Caller| {
             caller.check_operation(operation)?;
             match operation {
@@ -145,6 +153,8 @@ impl RequestContext {
         if check(&self.caller).is_ok() {
             return Ok(self.caller.for_log());
         }
+
+        // The permission may have been granted by a log entry that this node has not applied yet.
         let caught_up = Box::pin(self.caught_up_caller()).await?;
         check(&caught_up)?;
         Ok(caught_up.for_log())
@@ -181,6 +191,7 @@ impl RequestContext {
         let Some(operation) = command.operation.as_ref().filter(|_| lacks_caller) else {
             return self.reauthorize_grant(command).await;
         };
+
         let caught_up = RequestContext {
             service: Arc::clone(&self.service),
             caller: self.caught_up_caller().await?,
@@ -200,6 +211,8 @@ impl RequestContext {
         let handle = &self.service.handle;
         let _pending = GaugeGuard::new(&self.service.metrics.proposals_pending);
         let mut progress = WriteProgress::start();
+
+        // Renewals share a log entry. One with a request ID cannot join, because a command has only one ID.
         let reply = if let Some(Operation::KeepLease(keep)) = &command.operation
             && command.request.is_none()
             && self.view().position().level() >= RENEWAL_BATCHES_LEVEL
@@ -210,60 +223,72 @@ impl RequestContext {
                 connection: self.trace.connection.id,
                 deadline: self.deadline(),
             };
-            let delay = || {
-                let lease = self.view().lease(keep.lease);
-                lease
-                    .map(|lease| tolerable_delay(lease.ttl_ms, self.remaining_ms(&lease)))
-                    .unwrap_or_default()
-            };
-            let outcome = self.service.renewals.add(handle, renewal, delay);
-            within_grace(self.deadline(), outcome).await.map(|(of_batch, reply)| {
-                self.trace.notes().timings.add_wait(of_batch.submitted() - progress.submitted());
-                progress = of_batch;
+            let outcome = self.service.renewals.add(handle, renewal, || self.renewal_delay(keep.lease));
+            within_grace(self.deadline(), outcome).await.map(|(batch_progress, reply)| {
+                // Waiting for the batch is intentional, so it does not count as latency.
+                self.trace.notes().timings.add_wait(batch_progress.submitted() - progress.submitted());
+                progress = batch_progress;
                 reply
             })
         } else {
             within_grace(self.deadline(), handle.write_traced(command, self.deadline(), &progress)).await
         };
-        if !matches!(reply, Ok(Ok(_))) {
+
+        let succeeded = matches!(reply, Ok(Ok(_)));
+        self.record_proposal(&progress, was_leader, succeeded);
+        Ok(reply??)
+    }
+
+    /// Returns how long the renewal of a lease may wait for others.
+    fn renewal_delay(&self, lease: u64) -> Duration {
+        let Some(lease) = self.view().lease(lease) else { return Duration::ZERO };
+        tolerable_delay(lease.ttl_ms, self.remaining_ms(&lease))
+    }
+
+    /// Records a finished proposal in the metrics, in admission control and in the request's trace.
+    fn record_proposal(&self, progress: &WriteProgress, was_leader: bool, succeeded: bool) {
+        if !succeeded {
             self.service.metrics.proposals_failed.inc();
         }
         self.service.limiters.admission.record_latency(progress.submitted().elapsed());
+
         let mut notes = self.trace.notes();
         notes.load.writes = 1.0;
-        notes.timings.add_write(&progress, was_leader, matches!(reply, Ok(Ok(_))));
-        Ok(reply??)
+        notes.timings.add_write(progress, was_leader, succeeded);
     }
 
     /// Explains why the store denied a command that this node had authorized.
     async fn forbidden(&self, command: &Command, missing: Forbidden) -> Error {
+        // This node did not know yet that the cluster has roles, and may have ignored the credentials.
+        if self.caller.predates_roles() {
+            return ReadError::Unavailable(Unavailable::NoLeader).into();
+        }
+
+        // Clients log in again or reload their token after this error, but not after a missing permission.
+        if let Some(revocation) = self.caught_up_caller().await.ok().and_then(|caller| caller.revocation()) {
+            return revocation.into();
+        }
+
+        // The store also authorizes the keys that these operations delete, so the caller may never have had
+        // the permission.
         let has_effects =
             matches!(command.operation, Some(Operation::RevokeLease(_) | Operation::ReleaseLock(_)));
-        if self.caller.predates_roles() {
-            // This node did not know yet that the cluster has roles, and may have ignored the credentials.
-            ReadError::Unavailable(Unavailable::NoLeader).into()
-        } else if let Some(revocation) = self.caught_up_caller().await.ok().and_then(|it| it.revocation()) {
-            // Clients log in again or reload their token after this error, but not after a missing
-            // permission.
-            revocation.into()
-        } else if has_effects && self.caller.lacks(&missing) {
-            self.caller.denied(missing).into()
-        } else {
-            AccessError::revoked(&self.caller.display_name(), missing).into()
+        if has_effects && self.caller.lacks(&missing) {
+            return self.caller.denied(missing).into();
         }
+        AccessError::revoked(&self.caller.display_name(), missing).into()
     }
 
     /// Adds a clear or a range deletion to the audit log. The batches of one request share a line.
     fn audit_deletion(&self, command: &Command, result: &CommandResult) {
-        if let Some(deletion) =
-            command.operation.as_ref().and_then(|operation| Deletion::of(operation, result))
-        {
-            self.audit();
-            let mut notes = self.trace.notes();
-            let total = notes.deletion.get_or_insert(Deletion { keys: 0, ..deletion });
-            total.keys += deletion.keys;
-            total.revision = deletion.revision;
-        }
+        let Some(operation) = &command.operation else { return };
+        let Some(deletion) = Deletion::of(operation, result) else { return };
+
+        self.audit();
+        let mut notes = self.trace.notes();
+        let total = notes.deletion.get_or_insert(Deletion { keys: 0, ..deletion });
+        total.keys += deletion.keys;
+        total.revision = deletion.revision;
     }
 }
 

@@ -101,6 +101,7 @@ impl AccessError {
     }
 }
 
+/// Returns the verb for a permission in error messages.
 pub(in crate::service) fn verb(can: Permission) -> &'static str {
     match can {
         Permission::Read => "read",
@@ -114,7 +115,9 @@ pub(in crate::service) fn verb(can: Permission) -> &'static str {
 /// Describes the action that a missing permission would allow.
 pub(in crate::service) fn describe(missing: &Forbidden) -> String {
     let start = String::from_utf8_lossy(&missing.start);
-    let (can, verb) = (missing.can(), verb(missing.can()));
+    let can = missing.can();
+    let verb = verb(can);
+
     match &missing.end {
         _ if can == Permission::Admin => "administer this cluster".to_owned(),
         _ if can == Permission::Anything => "use this cluster".to_owned(),
@@ -124,8 +127,8 @@ pub(in crate::service) fn describe(missing: &Forbidden) -> String {
         _ if missing.is_undisclosed() => "delete all keys attached to this lease or lock".to_owned(),
         None if start.is_empty() => format!("{verb} everything"),
         None => format!("{verb} everything from `{start}` on"),
-        Some(end) if *end == [&missing.start, &b"\0"[..]].concat() => format!("{verb} `{start}`"),
-        Some(end) if end_of_prefix(&missing.start).as_ref() == Some(end) => {
+        Some(end) if is_one_key(&missing.start, end) => format!("{verb} `{start}`"),
+        Some(end) if is_whole_prefix(&missing.start, end) => {
             format!("{verb} the prefix `{start}`")
         }
         Some(end) => format!("{verb} from `{start}` to `{}`", String::from_utf8_lossy(end)),
@@ -134,24 +137,35 @@ pub(in crate::service) fn describe(missing: &Forbidden) -> String {
 
 /// Returns the rule that would grant a missing permission.
 pub(crate) fn required_permission(missing: &Forbidden) -> Option<Needs> {
+    if missing.is_undisclosed() {
+        return None;
+    }
     let can = match missing.can() {
-        _ if missing.is_undisclosed() => return None,
         Permission::Read => Right::Read,
         Permission::Write => Right::Write,
         Permission::Lock => Right::Lock,
         Permission::Admin => Right::Admin,
         Permission::Anything => return None,
     };
+
+    // A rule names a prefix, so an arbitrary range needs the common prefix of its bounds.
     let start = &missing.start;
-    let is_prefix = missing.end.as_ref().is_some_and(|end| {
-        *end == [start, &b"\0"[..]].concat() || end_of_prefix(start).as_ref() == Some(end)
-    });
-    let common = match &missing.end {
-        _ if is_prefix => start.len(),
+    let prefix_len = match &missing.end {
+        Some(end) if is_one_key(start, end) || is_whole_prefix(start, end) => start.len(),
         Some(end) => start.iter().zip(end).take_while(|(one, other)| one == other).count(),
         None => 0,
     };
-    Some(Needs { can, prefix: String::from_utf8_lossy(&start[..common]).into_owned() })
+    Some(Needs { can, prefix: String::from_utf8_lossy(&start[..prefix_len]).into_owned() })
+}
+
+/// Returns whether a half-open range contains only the key `start`.
+fn is_one_key(start: &[u8], end: &[u8]) -> bool {
+    end.strip_suffix(b"\0") == Some(start)
+}
+
+/// Returns whether a half-open range contains exactly the keys with the prefix `start`.
+fn is_whole_prefix(start: &[u8], end: &[u8]) -> bool {
+    end_of_prefix(start).as_deref() == Some(end)
 }
 
 #[cfg(test)]

@@ -67,9 +67,11 @@ impl Credentials<'_> {
     /// Discards a password, and a token that was issued for one.
     pub(crate) fn discard_login(&mut self) {
         let has_password = self.password.take().is_some();
-        if let Some(Authorization::Secret(secret)) = &self.authorization
-            && (secret.starts_with(login_token::PREFIX) || has_password && !is_token(secret))
-        {
+        let Some(Authorization::Secret(secret)) = &self.authorization else { return };
+
+        // The password of basic authentication is also the secret, and stays valid if it is a token.
+        let is_login_token = secret.starts_with(login_token::PREFIX);
+        if is_login_token || has_password && !is_token(secret) {
             self.authorization = Some(Authorization::DiscardedLogin);
         }
     }
@@ -92,7 +94,11 @@ fn parse(value: &HeaderValue) -> Option<(Cow<'_, str>, Option<Password>)> {
     if scheme.eq_ignore_ascii_case("bearer") {
         return Some((rest.into(), None));
     }
-    let decoded = base64::decode(rest).filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+
+    let decoded = base64::decode(rest)?;
     let (user, text) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
     let password = Password { user: user.to_owned(), text: text.to_owned() };
     Some((secrets::bare_token(text.as_bytes()).into(), Some(password)))

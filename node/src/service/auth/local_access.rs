@@ -58,10 +58,13 @@ impl LocalAccess {
     /// Creates the check for administrator access from the loopback interface, for a node that listens on
     /// these sockets.
     pub fn new(listeners: impl IntoIterator<Item = impl AsFd>) -> LocalAccess {
-        let own: Vec<u64> = listeners.into_iter().flat_map(rustix::fs::fstat).map(|it| it.st_ino).collect();
+        let own: Vec<u64> =
+            listeners.into_iter().flat_map(rustix::fs::fstat).map(|stat| stat.st_ino).collect();
         let last_scan = Mutex::new(Scan { expires: Instant::now(), suspension: None });
         let access = LocalAccess { own, last_scan };
-        access.suspension(); // logs at startup if administrator access from the loopback interface is suspended
+
+        // Scan at once, so that a suspension is logged at startup.
+        access.suspension();
         access
     }
 
@@ -79,19 +82,23 @@ impl LocalAccess {
     fn suspension(&self) -> Option<Suspension> {
         let mut scan = self.last_scan.lock();
         let now = Instant::now();
-        if now >= scan.expires {
-            let suspension = match foreign_listener(Path::new(TABLES), &self.own) {
-                Ok(port) => port.map(|port| Suspension::ForeignListener { port }),
-                Err(error) => Some(Suspension::Unreadable(error.kind())),
-            };
+        if now < scan.expires {
+            return scan.suspension;
+        }
+
+        let suspension = match foreign_listener(Path::new(TABLES), &self.own) {
+            Ok(port) => port.map(|port| Suspension::ForeignListener { port }),
+            Err(error) => Some(Suspension::Unreadable(error.kind())),
+        };
+        if suspension != scan.suspension {
             match suspension {
-                _ if suspension == scan.suspension => {}
                 Some(why) => tracing::warn!("{why}"),
                 None => tracing::info!("local_access is no longer suspended"),
             }
-            *scan = Scan { expires: now + SCAN_INTERVAL, suspension };
         }
-        scan.suspension
+
+        *scan = Scan { expires: now + SCAN_INTERVAL, suspension };
+        suspension
     }
 }
 
@@ -104,6 +111,8 @@ fn foreign_listener(tables: &Path, own: &[u64]) -> io::Result<Option<u16>> {
             Err(error) if name == "tcp6" && error.kind() == ErrorKind::NotFound => break,
             table => BufReader::with_capacity(READ_BYTES, table?),
         };
+
+        // The first line names the columns.
         for row in table.lines().skip(1) {
             let row = row?;
             let columns: Vec<&str> = row.split_whitespace().collect();
@@ -115,6 +124,7 @@ fn foreign_listener(tables: &Path, own: &[u64]) -> io::Result<Option<u16>> {
                 // connections may follow.
                 break;
             }
+
             let is_own = inode.parse().is_ok_and(|inode| own.contains(&inode));
             let (address, port) = local.split_once(':').ok_or(ErrorKind::InvalidData)?;
             if !is_own && !is_loopback(address) {

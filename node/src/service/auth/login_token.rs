@@ -12,6 +12,7 @@ use balsa_wire::base64;
 /// The start of every login token.
 pub(in crate::service) const PREFIX: &str = "login.";
 
+/// Returns the login token for a user whose password has been checked.
 pub(in crate::service) fn issue(tls: &ClientTls, name: &str, user: &User) -> String {
     format!("{PREFIX}{name}.{}", base64::encode(&tls.mac(message(name, user).as_bytes())))
 }
@@ -27,6 +28,7 @@ pub(in crate::service) fn verify<'a>(
     tls.verify_mac(message(name, user).as_bytes(), &base64::decode(code)?).then_some((name, user))
 }
 
+/// Returns the text that a token's code authenticates. It changes whenever the password is set.
 fn message(name: &str, user: &User) -> String {
     format!("login {name} {} {}", user.set_at, user.hash)
 }

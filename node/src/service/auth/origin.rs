@@ -54,22 +54,25 @@ pub(in crate::service) fn check(headers: &HeaderMap, hosts: &[String]) -> Result
     if !headers.keys().any(|name| name == ORIGIN || name == SEC_FETCH_SITE) {
         return Ok(());
     }
+
     let site_is = |wanted: &[u8]| {
         headers.get_all(SEC_FETCH_SITE).iter().any(|site| site.as_bytes().eq_ignore_ascii_case(wanted))
     };
     if site_is(b"cross-site") {
         return Err(OriginError::CrossSite);
     }
+
     // A proxy may rewrite `Host`, but the browser vouches that the page has called its own origin. Over plain
     // HTTP it does not. The console's header then proves the same, because a page of another origin could
     // send it only after a CORS preflight.
     let is_same_origin = site_is(b"same-origin")
         || !headers.contains_key(SEC_FETCH_SITE) && headers.contains_key("x-requested-with");
-    let page = headers.get(ORIGIN).and_then(|origin| Some(origin.to_str().ok()?.split_once("://")?.1));
-    let is_listed = |page: &str| hosts.iter().any(|host| host.eq_ignore_ascii_case(name_in(page.as_bytes())));
-    if is_same_origin && page.is_some_and(is_listed) {
+    let page_host = headers.get(ORIGIN).and_then(|origin| Some(origin.to_str().ok()?.split_once("://")?.1));
+    let is_listed = |host: &[u8]| hosts.iter().any(|listed| listed.eq_ignore_ascii_case(name_in(host)));
+    if is_same_origin && page_host.is_some_and(|host| is_listed(host.as_bytes())) {
         return Ok(());
     }
+
     let own = headers.get(HOST).map_or(&b""[..], |host| host.as_bytes());
     for origin in headers.get_all(ORIGIN) {
         if !is_own(origin.as_bytes(), own) {
@@ -77,14 +80,16 @@ pub(in crate::service) fn check(headers: &HeaderMap, hosts: &[String]) -> Result
             return Err(OriginError::Foreign { origin });
         }
     }
+
     // Browsers load scripts and images without an `Origin` header. Following a link is allowed, because it
     // reveals nothing to the web page that has the link.
     if site_is(b"same-site") && headers.get(SEC_FETCH_DEST).is_none_or(|dest| dest != "document") {
         return Err(OriginError::SameSite);
     }
+
+    // The page has the same origin, but may have achieved that by DNS rebinding.
     let is_from_page = headers.contains_key(ORIGIN) || site_is(b"same-origin") || site_is(b"same-site");
-    let is_known = |host: &String| host.eq_ignore_ascii_case(name_in(own));
-    if is_from_page && !is_ip_or_localhost(own) && !hosts.iter().any(is_known) {
+    if is_from_page && !is_ip_or_localhost(own) && !is_listed(own) {
         return Err(OriginError::UntrustedHost { host: String::from_utf8_lossy(own).into_owned() });
     }
     Ok(())
@@ -117,6 +122,8 @@ fn is_own(origin: &[u8], host: &[u8]) -> bool {
     } else {
         return false; // not an HTTP origin: `null`, a local file or a browser extension
     };
+
+    // Either side may omit the default port.
     let host = host.to_ascii_lowercase();
     let bare = |authority: &[u8]| authority.strip_suffix(default_port).unwrap_or(authority).to_vec();
     !authority.is_empty() && bare(authority) == bare(&host)

@@ -55,9 +55,8 @@ impl Passwords {
         holder: Holder,
         deadline: Instant,
     ) -> Result<String, ReadError> {
-        run(self.permit(holder, deadline).await?, move || bcrypt::hash(password, COST).ok())
-            .await
-            .ok_or(OVERLOADED)
+        let permit = self.permit(holder, deadline).await?;
+        run(permit, move || bcrypt::hash(password, COST).ok()).await.ok_or(OVERLOADED)
     }
 
     /// Returns whether this client has passed this check before.
@@ -68,18 +67,21 @@ impl Passwords {
     /// Checks a password against a hash, and remembers a success.
     pub(in crate::service) async fn verify(
         &self,
-        (password, hash): (String, String),
+        password: String,
+        hash: String,
         fingerprints: Fingerprints,
         holder: Holder,
         deadline: Instant,
     ) -> Result<bool, ReadError> {
         let permit = self.permit(holder, deadline).await?;
+
         // Many clients may be waiting with the same password. A wrong one still takes a whole turn, so
         // guessing is no faster.
         let is_known = self.verified.lock().contains(&fingerprints.of_password);
         if !is_known && run(permit, move || bcrypt::verify(password, &hash).ok()).await != Some(true) {
             return Ok(false);
         }
+
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_MAX {
             verified.clear();

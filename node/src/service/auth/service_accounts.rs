@@ -80,22 +80,20 @@ impl ServiceAccounts {
     /// Verifies a service account token.
     pub(in crate::service) fn check(&self, token: &str) -> Result<VerifiedToken, VerifyError> {
         let known = self.known.load();
-        let checked = known.as_ref().map(|known| known.keys.check(token));
-        let is_complete = known.as_ref().and_then(|known| known.fetched);
-        match checked {
-            Some(Ok(proven)) => Ok(proven),
-            Some(Err(TokenError::UnknownKey)) | None
-                if is_complete.is_none_or(|fetched| fetched.elapsed() > COMPLETE_FOR) =>
-            {
-                self.wanted.notify_one();
-                Err(self.unchecked())
-            }
-            Some(Err(why)) => Err(VerifyError::Invalid(why)),
-            None => Err(self.unchecked()),
+        let Some(known) = known.as_ref() else { return Err(self.request_keys()) };
+
+        let are_complete = || known.fetched.is_some_and(|fetched| fetched.elapsed() <= COMPLETE_FOR);
+        match known.keys.check(token) {
+            Ok(verified) => Ok(verified),
+            // The cluster may have a new signing key.
+            Err(TokenError::UnknownKey) if !are_complete() => Err(self.request_keys()),
+            Err(why) => Err(VerifyError::Invalid(why)),
         }
     }
 
-    fn unchecked(&self) -> VerifyError {
+    /// Triggers a fetch of the signing keys, and returns the error for the token that needs them.
+    fn request_keys(&self) -> VerifyError {
+        self.wanted.notify_one();
         VerifyError::Unverifiable(match &*self.failure.load() {
             Some(why) => format!("cannot be read ({why})"),
             None => "are not known yet".to_owned(),

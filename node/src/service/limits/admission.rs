@@ -76,7 +76,6 @@ impl WriteAdmission {
             administration: Budget::with_connection_shares(ADMINISTRATION_RESERVED),
             writes_max,
             slow: request_timeout / 2,
-
             opened: Instant::now(),
             lowered_ms: AtomicU64::new(0),
             metrics,
@@ -85,29 +84,36 @@ impl WriteAdmission {
 
     /// Adjusts the limit on writes in flight according to the latency of a finished write.
     pub(in crate::service) fn record_latency(&self, latency: Duration) {
-        let max = self.writes.limit();
+        // Additive increase: each fast write raises a lowered limit by one.
+        let limit = self.writes.limit();
         if latency < self.slow {
-            if max < self.writes_max {
-                self.writes.set_limit(max + 1);
+            if limit < self.writes_max {
+                self.writes.set_limit(limit + 1);
             }
             return;
         }
+
+        // Lower the limit only once for all slow writes that were in flight together.
         let now_ms = self.now_ms();
         let lowered_ms = self.lowered_ms.load(Ordering::Relaxed);
-        // Lower the limit on writes in flight only once for all slow writes that were in flight together.
-        if now_ms.saturating_sub(lowered_ms) >= self.slow.as_millis() as u64 {
-            self.lowered_ms.store(now_ms, Ordering::Relaxed);
-            let in_flight = self.writes.used().min(max);
-            let lowered = (in_flight - in_flight / 4).max(WRITES_MIN.min(self.writes_max));
-            self.writes.set_limit(lowered.min(max));
+        if now_ms.saturating_sub(lowered_ms) < self.slow.as_millis() as u64 {
+            return;
         }
+        self.lowered_ms.store(now_ms, Ordering::Relaxed);
+
+        // Multiplicative decrease. It starts from the actual use, because the limit may be far above that.
+        let in_flight = self.writes.used().min(limit);
+        let floor = WRITES_MIN.min(self.writes_max);
+        let lowered = (in_flight - in_flight / 4).max(floor);
+        self.writes.set_limit(lowered.min(limit));
     }
 
     /// Admits a write whose body has at most `bytes`, or returns the limit that it would exceed.
     pub(in crate::service) fn admit(&self, holder: Holder, bytes: usize) -> Result<WritePermit<'_>, Limit> {
         self.expire_lowered_limit();
         let write = self.writes.claim(holder, 1).ok_or(Limit::WritesInFlight)?;
-        Ok(self.permit(write, Some(self.bytes.claim(holder, bytes).ok_or(Limit::WriteBytesInFlight)?)))
+        let bytes = self.bytes.claim(holder, bytes).ok_or(Limit::WriteBytesInFlight)?;
+        Ok(self.permit(write, Some(bytes)))
     }
 
     /// Admits a write to the reserve of its priority class.

@@ -9,13 +9,12 @@
 //! A read is also slow when the CPU is contended. Offloading would make the contention worse, so only waits
 //! for the disk count.
 
+use crate::fair::{FairPermit, FairSemaphore, Holder};
 use crate::service::error::Error;
 use crate::shell::BLOCKING_THREADS_MAX;
 use balsa_engine::limit::Limit;
 use balsa_store::View;
 use balsa_store::command::Value;
-
-use crate::fair::{FairPermit, FairSemaphore, Holder};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinError;
@@ -66,9 +65,14 @@ pub(in crate::service) struct Reads {
 
 impl Default for Reads {
     fn default() -> Reads {
-        let (window, waited_us, probe_until_us, offload_until_us) = Default::default();
-        let offloaded = Permits::new(OFFLOADED_READS_MAX);
-        Reads { epoch: Instant::now(), window, waited_us, probe_until_us, offload_until_us, offloaded }
+        Reads {
+            epoch: Instant::now(),
+            window: AtomicU64::new(0),
+            waited_us: AtomicU64::new(0),
+            probe_until_us: AtomicU64::new(0),
+            offload_until_us: AtomicU64::new(0),
+            offloaded: Permits::new(OFFLOADED_READS_MAX),
+        }
     }
 }
 
@@ -84,7 +88,8 @@ impl Reads {
     ) -> Result<Option<Value>, Error> {
         let begun = self.epoch.elapsed();
         let found = if self.is_offloading(begun) {
-            let (view, key) = (view.clone(), key.to_owned());
+            let view = view.clone();
+            let key = key.to_owned();
             self.offloaded.read_by(holder, deadline, move || view.get(key.as_bytes())).await?
         } else {
             self.timed(begun, || view.get(key.as_bytes()))
@@ -113,11 +118,13 @@ impl Reads {
 
     /// Runs `read` on the calling thread, and records how long it took. `begun` is the current time.
     fn timed<T>(&self, begun: Duration, read: impl FnOnce() -> T) -> T {
-        if micros(begun) >= self.probe_until_us.load(Ordering::Relaxed) {
+        let is_probing = micros(begun) < self.probe_until_us.load(Ordering::Relaxed);
+        if !is_probing {
             let found = read();
             self.note(begun, self.epoch.elapsed(), || false);
             return found;
         }
+
         let (found, has_waited) = balsa_sys::detect_blocking(read);
         self.note(begun, self.epoch.elapsed(), has_waited);
         found
@@ -129,10 +136,14 @@ impl Reads {
         if took <= QUICK {
             return;
         }
+
+        // Only a probed read can tell a wait for the disk from a wait for the CPU, so probe the next ones.
         self.probe_until_us.store(micros(ended + PROBE_TIME), Ordering::Relaxed);
         if !has_waited() {
             return;
         }
+
+        // Add the wait to the current window's total, and start offloading if that is too long.
         let window = micros(ended) / micros(WINDOW);
         if self.window.swap(window, Ordering::Relaxed) != window {
             self.waited_us.store(0, Ordering::Relaxed);

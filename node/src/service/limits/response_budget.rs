@@ -66,22 +66,31 @@ impl ResponseBudget {
         if bytes < large {
             return Some(body);
         }
-        let claim =
-            self.claim(holder, bytes).or_else(|| is_owed.then(|| self.bytes.overdraw(holder, bytes)))?;
-        Some(Bytes::from_owner(Counted {
-            body,
-            _claim: claim,
-            _unread: self.unread.add(holder.connection, bytes),
-        }))
+
+        let claim = match self.claim(holder, bytes) {
+            Some(claim) => claim,
+            None if is_owed => self.bytes.overdraw(holder, bytes),
+            None => return None,
+        };
+        let unread = self.unread.add(holder.connection, bytes);
+        Some(Bytes::from_owner(Counted { body, _claim: claim, _unread: unread }))
     }
 
     /// Claims free memory, or else that of connections which have stopped reading.
     pub(in crate::service) fn claim(&self, holder: Holder, bytes: usize) -> Option<Claim> {
-        self.bytes.claim(holder, bytes).or_else(|| {
-            let missing = (self.bytes.used() + bytes).saturating_sub(self.bytes.limit());
-            (missing > 0 && self.unread.reclaim(holder.connection, missing))
-                .then(|| self.bytes.overdraw(holder, bytes))
-        })
+        if let Some(claim) = self.bytes.claim(holder, bytes) {
+            return Some(claim);
+        }
+
+        // If nothing is missing, the holder has exceeded its share, and closing other connections would not
+        // help.
+        let missing = (self.bytes.used() + bytes).saturating_sub(self.bytes.limit());
+        if missing == 0 || !self.unread.reclaim(holder.connection, missing) {
+            return None;
+        }
+
+        // The closed connections release their claims only when their tasks end.
+        Some(self.bytes.overdraw(holder, bytes))
     }
 }
 

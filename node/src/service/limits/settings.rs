@@ -103,6 +103,7 @@ impl ConnectionLimits {
     pub fn within_open_files(self) -> ConnectionLimits {
         let files = balsa_sys::raise_open_files_limit();
         let Some(files) = files.and_then(|files| usize::try_from(files).ok()) else { return self };
+
         let connections = self.connections.min(Budget::limit_within(connections_among(files)));
         if connections < self.connections {
             tracing::warn!(

@@ -74,6 +74,13 @@ struct Account {
     bytes: usize,
 }
 
+impl Account {
+    /// Returns whether the earliest deadline has passed.
+    fn is_overdue(&self, now: Instant) -> bool {
+        self.pieces.keys().next().is_some_and(|(deadline, _)| *deadline <= now)
+    }
+}
+
 /// A record of unread data. Drop it once the data has been sent.
 #[derive(Debug)]
 pub(crate) struct UnreadGuard {
@@ -93,6 +100,7 @@ impl Unread {
         let account = accounts.entry(connection).or_default();
         account.bytes += bytes;
         *next_number += 1;
+
         let timeout = GRACE + Duration::from_secs_f64(account.bytes as f64 / SLOWEST_BYTES_PER_SECOND);
         let key = (Instant::now() + timeout.min(self.timeout_max), *next_number);
         account.pieces.insert(key, bytes);
@@ -102,16 +110,17 @@ impl Unread {
     /// Closes overdue connections other than `requester`, the largest first, until they add up to `bytes`.
     /// Returns whether they do.
     pub(in crate::service) fn reclaim(&self, requester: ConnectionId, mut bytes: usize) -> bool {
-        let (now, mut ledger) = (Instant::now(), self.ledger.lock());
-        let is_overdue =
-            |account: &Account| account.pieces.keys().next().is_some_and(|(deadline, _)| *deadline <= now);
-        let overdue = ledger
-            .accounts
-            .iter()
-            .filter(|(connection, account)| **connection != requester && is_overdue(account));
-        let mut overdue: Vec<(ConnectionId, usize)> =
-            overdue.map(|(connection, account)| (*connection, account.bytes)).collect();
+        let now = Instant::now();
+        let mut ledger = self.ledger.lock();
+
+        let mut overdue = Vec::new();
+        for (&connection, account) in &ledger.accounts {
+            if connection != requester && account.is_overdue(now) {
+                overdue.push((connection, account.bytes));
+            }
+        }
         overdue.sort_unstable_by_key(|(_, unread_bytes)| *unread_bytes);
+
         while bytes > 0
             && let Some((connection, unread_bytes)) = overdue.pop()
         {

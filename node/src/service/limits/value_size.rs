@@ -68,9 +68,13 @@ impl Limits {
         if value.len() <= limit_bytes {
             return Ok(());
         }
+
+        // Only JSON may be longer, and only because of its escapes.
         if content_type.is_some() || unescaped_len(value) > limit_bytes {
             return Err(TooLarge { limit: Limit::ValueBytes, what: "value", limit_bytes });
         }
+
+        // The escapes are stored too, so they have a limit of their own.
         let limit_bytes = self.escaped_value_bytes();
         if value.len() > limit_bytes {
             let limit = if limit_bytes == STORED_BYTES_MAX { Limit::EntryBytes } else { Limit::ValueBytes };

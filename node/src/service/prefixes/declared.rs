@@ -31,6 +31,8 @@ impl DeclaredRules {
         if let Some(why) = &self.syntax_error {
             return vec![finding("The declaration of the prefix rules", why)];
         }
+
+        // The rule for each folder concerns every caller, and its name reveals no keys.
         self.problems
             .iter()
             .filter(|(prefix, _)| *prefix == EACH_FOLDER || caller.may_read_prefix(prefix.as_bytes()))

@@ -53,6 +53,7 @@ pub(in crate::service) struct Deletion {
 }
 
 impl Deletion {
+    /// Returns the deletion that an operation has made, if it belongs in the audit log.
     pub(in crate::service) fn of(operation: &Operation, result: &CommandResult) -> Option<Deletion> {
         let (start, keys, revision) = match (operation, result) {
             (_, CommandResult::Clear(done)) => (None, done.deleted, done.revision),
@@ -71,9 +72,9 @@ impl Deletion {
 
 /// Returns the start of the first range from which an etcd transaction deleted keys, and the number of keys
 /// in all ranges.
-fn deleted_ranges<'a>(steps: &'a [EtcdOp], results: &[EtcdOpResult]) -> Option<(&'a Bytes, u64)> {
-    let each = steps.iter().zip(results).filter_map(|(step, result)| {
-        match (step.kind.as_ref()?, result.kind.as_ref()?) {
+fn deleted_ranges<'a>(ops: &'a [EtcdOp], results: &[EtcdOpResult]) -> Option<(&'a Bytes, u64)> {
+    let deletions =
+        ops.iter().zip(results).filter_map(|(op, result)| match (op.kind.as_ref()?, result.kind.as_ref()?) {
             (EtcdOpKind::Delete(delete), EtcdOpResultKind::Delete(done)) => {
                 (delete.span.end.is_some() && done.deleted > 0).then_some((&delete.span.start, done.deleted))
             }
@@ -81,9 +82,8 @@ fn deleted_ranges<'a>(steps: &'a [EtcdOp], results: &[EtcdOpResult]) -> Option<(
                 deleted_ranges(if done.held { &txn.then } else { &txn.otherwise }, &done.results)
             }
             _ => None,
-        }
-    });
-    each.reduce(|(start, keys), (_, more)| (start, keys + more))
+        });
+    deletions.reduce(|(start, keys), (_, more)| (start, keys + more))
 }
 
 /// The rate limiter of the audit log.
@@ -105,18 +105,26 @@ impl AuditLog {
         if !self.within_budget(entry, self.since.elapsed().as_secs()) {
             return metrics.audit_dropped.inc();
         }
+
         let Entry { caller, connection, method, path, status, why, change, deletion, revisions } = entry;
         let revisions = (!revisions.is_empty()).then(|| revisions.to_string());
         let (deleted, revision) = deletion.map(|deletion| (deletion.keys, deletion.revision)).unzip();
         let from = connection.peer_address.map(tracing::field::display);
+
+        // Clients choose these texts, so they may be long or contain a secret.
         let short = |text: &str| field(text, FIELD_BYTES_MAX);
-        let (caller, method, path, why) = (short(caller), short(method), short(path), why.map(short));
+        let caller = short(caller);
+        let method = short(method);
+        let path = short(path);
+        let why = why.map(short);
         let change = change.map(|change| field(change, CHANGE_BYTES_MAX));
         let range_start =
             deletion.and_then(|deletion| Some(short(&String::from_utf8_lossy(deletion.start.as_ref()?))));
+
         tracing::info!(target: "audit", caller, from, %method, path, status, why, change, range_start, deleted, revision, revisions, "audit");
     }
 
+    /// Counts a line against the budget of its kind, and returns whether it may be written.
     fn within_budget(&self, entry: &Entry<'_>, second: u64) -> bool {
         let is_rejection = entry.why.is_some() || (400..500).contains(&entry.status);
         let [changes, rejections, range_deletions, batches] = &self.second_and_lines;
@@ -130,9 +138,12 @@ impl AuditLog {
             None if !entry.revisions.is_empty() => (batches, BATCH_LINES_PER_SECOND),
             _ => (changes, LINES_PER_SECOND),
         };
+
+        // The count starts again at 1 in each second. The update cannot fail, and returns the old value.
         let next = |seen: u64| if seen >> 32 == second { seen + 1 } else { second << 32 | 1 };
         let seen = lines.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |seen| Some(next(seen)));
-        next(seen.unwrap_or_default()) & u64::from(u32::MAX) <= budget
+        let count = next(seen.unwrap_or_default()) & u64::from(u32::MAX);
+        count <= budget
     }
 }
 

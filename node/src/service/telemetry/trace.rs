@@ -198,10 +198,14 @@ impl Timings {
     ) {
         let [dequeued, committed, applied] =
             [WriteStage::Queue, WriteStage::Commit, WriteStage::Apply].map(|stage| progress.end_of(stage));
+
         // A write that succeeds without being committed by this node was forwarded, even if this node was the
         // leader at first.
         let is_local = committed.is_some() || (was_leader && !succeeded);
         let replication = if is_local { Stage::Commit } else { Stage::Forward };
+
+        // Each stage starts where the previous one ended. The first stage without an end gets the rest of the
+        // time.
         let mut start = progress.submitted();
         self.failed_in = None;
         for (stage, end) in [(Stage::Queue, dequeued), (replication, committed), (Stage::Apply, applied)] {
@@ -257,6 +261,7 @@ impl SlowLog {
         let durations: Vec<String> =
             durations.map(|(name, spent)| format!("{name};dur={:.1}", spent.as_secs_f64() * 1e3)).collect();
         let timing = durations.join(", ");
+
         if let Some(suppressed) = self.take_turn(Instant::now()) {
             let slowest =
                 timings.stages().filter(|(stage, _)| *stage != Stage::Wait).max_by_key(|(_, spent)| *spent);

@@ -38,20 +38,27 @@ impl Source {
             // The end of a prefix differs from the prefix in its last byte.
             Scope::Range(start, Some(end)) => {
                 let common = start.iter().zip(end).take_while(|(one, other)| one == other).count();
-                &start[..start.len().min(common + usize::from(end.len() == common + 1))]
+                let is_prefix_end = end.len() == common + 1;
+                let prefix_len = common + usize::from(is_prefix_end);
+                &start[..start.len().min(prefix_len)]
             }
             Scope::Range(_, None) | Scope::Any => return,
         };
+
         if self.prefix.is_empty() {
             self.prefix.extend_from_slice(&prefix[..prefix.len().min(PREFIX_BYTES_MAX)]);
         }
     }
 
+    /// Cuts the prefix after its last slash, at most [`DEPTH_MAX`] folders deep. A leading slash does not
+    /// count.
     fn shorten_to_folder(&mut self) {
         let slashes = self.prefix.iter().enumerate().skip(1).filter(|(_, byte)| **byte == b'/');
-        self.prefix.truncate(slashes.take(DEPTH_MAX).last().map_or(0, |(at, _)| at + 1));
+        let folder_len = slashes.take(DEPTH_MAX).last().map_or(0, |(at, _)| at + 1);
+        self.prefix.truncate(folder_len);
     }
 
+    /// Returns the source of the enclosing folder or, above the root, that of all other callers.
     fn into_parent(mut self) -> Source {
         if self.prefix.pop().is_none() {
             return Source { caller: OTHERS.to_owned(), ..Source::default() };
@@ -85,15 +92,18 @@ impl TrafficLog {
         windows.current.add(source, load, 1.0);
     }
 
+    /// Returns the rates per second over the current window and the previous one.
     pub(in crate::service) fn report(&self, now: Duration) -> Vec<Traffic> {
         let mut windows = self.0.lock().clone();
         windows.advance(now);
+
         let seconds = now.saturating_sub(windows.start.saturating_sub(WINDOW)).as_secs_f64().max(1.0);
         let mut rates = Table::default();
         for (source, load) in windows.previous.0.into_iter().chain(windows.current.0) {
             rates.add(source, &load, 1.0 / seconds);
         }
         rates.shrink();
+
         let row = |(source, per_second): (Source, Load)| Traffic {
             caller: source.caller,
             address: source.address.map(|address| address.to_string()),
@@ -127,6 +137,7 @@ impl Table {
     /// callers.
     fn shrink(&mut self) {
         while self.0.len() > ROWS_MAX / 2 {
+            // Move the lighter three quarters of the more numerous kind of rows one level up.
             let (mut callers, mut prefixes): (Vec<_>, Vec<_>) =
                 self.0.drain().partition(|(source, _)| source.prefix.is_empty());
             let rows = if prefixes.len() > callers.len() { &mut prefixes } else { &mut callers };
@@ -137,6 +148,8 @@ impl Table {
             for (source, _) in &mut rows[..light] {
                 *source = std::mem::take(source).into_parent();
             }
+
+            // Rows that have the same source afterwards are merged.
             for (source, load) in callers.into_iter().chain(prefixes) {
                 self.0.entry(source).or_default().add(&load, 1.0);
             }

@@ -74,7 +74,8 @@ impl Watcher {
         &self,
         read: impl FnOnce(&Ring, &View) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let (hub, view) = (self.service.hub.clone(), self.service.view());
+        let hub = self.service.hub.clone();
+        let view = self.service.view();
         self.service.read_for_watcher(self.holder, move || read(hub.ring(), &view)).await
     }
 
