@@ -119,7 +119,7 @@ impl Cursor {
 
     /// Returns the watcher's next events, up to `head`.
     pub fn next(&mut self, ring: &Ring, head: RingHead) -> Next {
-        let RingHead { seq: newest, revision: through } = head;
+        // Events that were read from history come first.
         if let Some(revision) = self.page.pop_front() {
             if revision.is_last {
                 self.after = revision.revision;
@@ -130,13 +130,19 @@ impl Cursor {
         if self.clearing.is_some() || !self.unfinished.is_empty() {
             return Next::Behind;
         }
-        if self.has_caught_up && (self.last_change.get()..through).contains(&self.after) {
-            (self.after, self.seq) = (through, newest);
+
+        // If none of the watched keys has changed since the cursor's position, skip straight to the head.
+        if self.has_caught_up && self.last_change.get() <= self.after && self.after < head.revision {
+            self.after = head.revision;
+            self.seq = head.seq;
         }
-        while self.after < through {
+
+        while self.after < head.revision {
+            // Find the batch with the next revision. That is usually the expected one. If it is gone or
+            // starts too late, search the ring.
             let batch = ring.get(self.seq).filter(|batch| batch.after <= self.after);
             let Some(batch) = batch else {
-                match ring.seek(newest, self.after) {
+                match ring.seek(head.seq, self.after) {
                     Some(seq) if seq != self.seq => self.seq = seq,
                     _ => return Next::Behind,
                 }
@@ -146,16 +152,20 @@ impl Cursor {
                 self.seq += 1;
                 continue;
             }
+
+            // A batch from before this watcher's registration may lack its changes.
             if batch.generation < self.generation {
                 return Next::Behind;
             }
-            let from = batch.items.partition_point(|item| item.revision() <= self.after);
-            if let Some(next) = self.take(&batch.items[from..]) {
+
+            let unread = batch.items.partition_point(|item| item.revision() <= self.after);
+            if let Some(next) = self.take(&batch.items[unread..]) {
                 return next;
             }
             self.after = batch.through;
             self.seq += 1;
         }
+
         self.has_caught_up = true;
         Next::Wait
     }
@@ -164,12 +174,16 @@ impl Cursor {
     fn take(&mut self, items: &[Item]) -> Option<Next> {
         let mut events: Vec<Arc<Event>> = Vec::new();
         for item in items {
-            if events.first().is_some_and(|first| first.revision != item.revision()) {
+            let is_revision_complete = events.first().is_some_and(|first| first.revision != item.revision());
+            if is_revision_complete {
                 break;
             }
+
             match item {
                 Item::Event(event) if self.wants(event) => events.push(Arc::clone(event)),
                 Item::Event(_) => {}
+
+                // The ring lacks the events of these revisions, so stop just before them and read history.
                 Item::Clear(revision) if self.filter.deletes => {
                     self.begin_clear(*revision);
                     return Some(Next::Behind);
@@ -181,19 +195,21 @@ impl Cursor {
                 }
             }
         }
+
         let revision = events.first()?.revision;
         self.after = revision;
         Some(Next::Revision(Revision { revision, events, is_last: true }))
     }
 
     fn wants(&self, event: &Event) -> bool {
-        let kind = match event.what {
+        let wants_kind = match event.what {
             EventKind::Put(_) => self.filter.puts,
             EventKind::Delete => self.filter.deletes,
         };
-        kind && self.filter.keys.contain(&event.key)
+        wants_kind && self.filter.keys.contain(&event.key)
     }
 
+    /// Positions the cursor at the start of a revision that deleted all keys.
     fn begin_clear(&mut self, revision: u64) {
         self.after = revision - 1;
         self.clearing = Some((revision, None));
@@ -201,13 +217,18 @@ impl Cursor {
 
     /// Reads the watcher's next events from the store's history. May read the disk.
     pub fn read_history(&mut self, view: &View) -> Result<(), HistoryError> {
-        self.large_page = self.large_page.take().or_else(|| self.large_pages.try_acquire());
+        if self.large_page.is_none() {
+            self.large_page = self.large_pages.try_acquire();
+        }
+
+        // Read more only after the changes of the previous read have all been moved to the page.
         if self.unfinished.is_empty() {
             match self.clearing.take() {
                 Some((revision, last_key)) => self.read_clear(view, revision, last_key)?,
                 None => self.read_changes(view)?,
             }
         }
+
         self.finish_events(view)?;
         self.finish_page();
         Ok(())
@@ -217,11 +238,14 @@ impl Cursor {
         if self.large_page.is_some() { LARGE_PAGE_BYTES } else { PAGE_BYTES }
     }
 
+    /// Reads the next changes of the watched keys into `unfinished`, up to any revision that deleted all
+    /// keys.
     fn read_changes(&mut self, view: &View) -> Result<(), HistoryError> {
         let (start, end) = self.filter.keys.bounds();
         let keys = (start.as_ref().map(|key| &key[..]), end.as_ref().map(|key| &key[..]));
         let changes = view.changes(self.after, keys, ROWS_MAX, self.page_bytes())?;
         self.page_through = changes.through;
+
         for Change { revision, what, before, nth } in changes.items {
             let (key, what) = match what {
                 Changed::Put { key, value } => (key, EventKind::Put(value)),
@@ -233,8 +257,10 @@ impl Cursor {
                 }
                 Changed::Clear => continue,
             };
+
             let mut event = Event::new(revision, key, what, None);
-            (event.nth, event.before) = (nth, before);
+            event.nth = nth;
+            event.before = before;
             if self.wants(&event) {
                 self.unfinished.push_back(self.pool.share(event));
             }
@@ -249,6 +275,8 @@ impl Cursor {
         while bytes < self.page_bytes() {
             let Some(mut event) = self.unfinished.pop_front() else { break };
             let revision = event.revision;
+
+            // Only previous values count toward the page, because the read has already limited the changes.
             if self.filter.prev {
                 let prev = view.value_before(&event.key, revision, event.before)?;
                 let mut with_prev = Event::new(revision, event.key.clone(), event.what.clone(), Some(prev));
@@ -256,8 +284,9 @@ impl Cursor {
                 event = self.pool.share(with_prev);
                 bytes += event.bytes();
             }
-            let is_last = self.unfinished.front().is_none_or(|next| next.revision != revision);
 
+            // Group the events by revision. A page can end in the middle of one.
+            let is_last = self.unfinished.front().is_none_or(|next| next.revision != revision);
             match self.page.back_mut() {
                 Some(last) if last.revision == revision => {
                     last.events.push(event);
@@ -276,21 +305,27 @@ impl Cursor {
         revision: u64,
         last_key: Option<Bytes>,
     ) -> Result<(), HistoryError> {
+        // Continue after the last key of the previous chunk.
         let (start, end) = self.filter.keys.bounds();
         let start = last_key.map_or(start, Bound::Excluded);
-        let (start, end) = (start.as_ref().map(|key| &key[..]), end.as_ref().map(|key| &key[..]));
+        let start = start.as_ref().map(|key| &key[..]);
+        let end = end.as_ref().map(|key| &key[..]);
+
         let values = if self.filter.prev { Values::Wanted } else { Values::LeftOut };
         let scan = Scan { values, ..Scan::new(start, end) };
         let existing = view.page_at(revision - 1, scan, CHUNK_EVENTS_MAX, self.page_bytes())?;
         let is_last = !existing.more;
-        if let (false, Some((key, _))) = (is_last, existing.items.last()) {
+        if !is_last && let Some((key, _)) = existing.items.last() {
             self.clearing = Some((revision, Some(key.clone())));
         }
-        let with_prev = self.filter.prev;
-        let events = existing.items.into_iter().map(|(key, value)| {
-            self.pool.share(Event::new(revision, key, EventKind::Delete, with_prev.then_some(Some(value))))
+
+        // The watcher sees the revision as one deletion for each of those keys.
+        let deletions = existing.items.into_iter().map(|(key, value)| {
+            let prev = self.filter.prev.then_some(Some(value));
+            self.pool.share(Event::new(revision, key, EventKind::Delete, prev))
         });
-        let events: Vec<Arc<Event>> = events.collect();
+        let events: Vec<Arc<Event>> = deletions.collect();
+
         self.page_through = if is_last { revision } else { revision - 1 };
         if !events.is_empty() {
             self.page.push_back(Revision { revision, events, is_last });
@@ -304,7 +339,10 @@ impl Cursor {
         if self.page.is_empty() && self.unfinished.is_empty() {
             self.after = self.after.max(self.page_through);
             self.large_page = None;
-            (self.page, self.unfinished) = Default::default(); // Frees their capacity.
+
+            // Free the capacity of the queues, which thousands of idle watchers would otherwise keep.
+            self.page = VecDeque::new();
+            self.unfinished = VecDeque::new();
         }
     }
 }

@@ -51,7 +51,8 @@ impl Event {
             EventKind::Put(value) => EventKind::Put(detach(value)),
             EventKind::Delete => EventKind::Delete,
         };
-        let (key, prev) = (Bytes::copy_from_slice(&key), prev.map(|prev| prev.map(detach)));
+        let key = Bytes::copy_from_slice(&key);
+        let prev = prev.map(|prev| prev.map(detach));
         Event { revision, key, what, prev, nth: 0, written: Default::default(), before: None, pooled: None }
     }
 
@@ -63,15 +64,21 @@ impl Event {
 
     /// Estimates the memory in bytes that the event and its serialised forms need.
     pub fn bytes(&self) -> usize {
-        let of = |value: &Value| value.value.len();
-        let value = match &self.what {
-            EventKind::Put(value) => of(value),
+        let value_bytes = match &self.what {
+            EventKind::Put(value) => value.value.len(),
             EventKind::Delete => 0,
         };
-        let prev = self.prev.as_ref().and_then(Option::as_ref).map_or(0, of);
-        256 + 3 * (self.key.len() + value + prev)
+        let prev_bytes = match &self.prev {
+            Some(Some(prev)) => prev.value.len(),
+            _ => 0,
+        };
+
+        // The factor allows for the serialised forms, which are created only later.
+        256 + 3 * (self.key.len() + value_bytes + prev_bytes)
     }
 }
+
+/// Copies a small value, so that it does not keep a larger buffer alive.
 
 fn detach(value: Value) -> Value {
     if value.value.len() < OWN_BUFFER_BYTES {

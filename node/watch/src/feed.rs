@@ -41,8 +41,10 @@ pub struct Feed {
     /// The sequence number and memory size of each batch in the ring buffer, oldest first.
     held: VecDeque<(u64, usize)>,
     held_bytes: usize,
-    /// The count and memory of the batches added since [`Feed::is_half_replaced`] last returned `true`.
-    since_half: (usize, usize),
+    /// The number of batches added since [`Feed::is_half_replaced`] last returned `true`.
+    added_batches: usize,
+    /// The memory of those batches, in bytes.
+    added_bytes: usize,
 }
 
 impl Feed {
@@ -54,10 +56,11 @@ impl Feed {
     /// Returns whether half of the ring buffer has been replaced since this method last returned `true`. Idle
     /// watchers must then be woken, or their next batch is overwritten.
     pub fn is_half_replaced(&mut self) -> bool {
-        let (batches, bytes) = self.since_half;
-        let is_half_replaced = batches >= BATCHES_MAX / 2 || bytes >= RING_BYTES_MAX / 2;
+        let is_half_replaced =
+            self.added_batches >= BATCHES_MAX / 2 || self.added_bytes >= RING_BYTES_MAX / 2;
         if is_half_replaced {
-            self.since_half = (0, 0);
+            self.added_batches = 0;
+            self.added_bytes = 0;
         }
         is_half_replaced
     }
@@ -90,17 +93,51 @@ impl Feed {
         if view.revision() <= self.through {
             return Ok(FeedResult::Nothing);
         }
-        let wanted = |key: &[u8]| interests.record_change(key, view.revision());
-        let changes = match view.recent_changes(self.through, wanted, ROWS_MAX, BATCH_BYTES_MAX) {
+
+        // Read the new changes of watched keys. If they or their previous values are gone, skip them all.
+        let is_wanted = |key: &[u8]| interests.record_change(key, view.revision());
+        let changes = match view.recent_changes(self.through, is_wanted, ROWS_MAX, BATCH_BYTES_MAX) {
             Err(HistoryError::Compacted { .. }) => return Ok(self.skip_ahead(view, interests)),
             changes => changes?,
         };
         let after = self.through;
         self.through = changes.through;
+        let (items, bytes) = match self.build_items(changes.items, view, interests) {
+            Err(HistoryError::Compacted { .. }) => return Ok(self.skip_ahead(view, interests)),
+            built => built?,
+        };
+
+        // An empty batch extends the newest one, if that is empty too and was built for the same watchers.
+        let is_quiet = items.is_empty();
+        if is_quiet
+            && let Some(last) = ring.get(self.seq)
+            && last.items.is_empty()
+            && last.through == after
+            && last.generation == generation
+        {
+            ring.put(Batch { seq: self.seq, after: last.after, through: self.through, generation, items });
+            return Ok(FeedResult::Quiet);
+        }
+
+        self.seq += 1;
+        ring.put(Batch { seq: self.seq, after, through: self.through, generation, items });
+        self.account(ring, bytes);
+        Ok(if is_quiet { FeedResult::Quiet } else { FeedResult::News })
+    }
+
+    /// Turns changes into the items of a batch, and returns them with their memory in bytes. If not all of
+    /// them fit, moves `self.through` back to where the batch ends.
+    fn build_items(
+        &mut self,
+        changes: Vec<Change>,
+        view: &View,
+        interests: &Interests,
+    ) -> Result<(Vec<Item>, usize), HistoryError> {
         let pool = interests.events();
         let mut bytes = 0;
-        let mut items: Vec<Item> = Vec::with_capacity(changes.items.len());
-        for Change { revision, what, nth, .. } in changes.items {
+        let mut items: Vec<Item> = Vec::with_capacity(changes.len());
+        for Change { revision, what, nth, .. } in changes {
+            // Skip the rest of a revision that is too large. A full batch ends between two revisions.
             match items.last() {
                 Some(Item::Large(large)) if *large == revision => continue,
                 Some(last) if bytes > BATCH_MEMORY_MAX && last.revision() < revision => {
@@ -109,6 +146,7 @@ impl Feed {
                 }
                 _ => {}
             }
+
             let (key, what) = match what {
                 Changed::Put { key, value } => (key, EventKind::Put(value)),
                 Changed::Delete { key } => (key, EventKind::Delete),
@@ -119,57 +157,48 @@ impl Feed {
                 }
             };
             let prev = match interests.wanted(&key) {
-                Wanted::WithPrev => match view.value_before_recent(&key, revision) {
-                    Err(HistoryError::Compacted { .. }) => return Ok(self.skip_ahead(view, interests)),
-                    prev => Some(prev?),
-                },
-                _ => None,
+                Wanted::WithPrev => Some(view.value_before_recent(&key, revision)?),
+                Wanted::Plain | Wanted::No => None,
             };
+
             let mut event = Event::new(revision, key, what, prev);
             event.nth = nth;
             bytes += event.bytes();
             items.push(Item::Event(pool.add(event)));
-            let first = items.partition_point(|item| item.revision() < revision);
-            if bytes > BATCH_MEMORY_MAX && items.len() - first > 1 {
-                bytes -= items.drain(first..).map(|item| item.bytes()).sum::<usize>();
+
+            // A revision of several events that overflows the batch is left for the cursors to read from
+            // history, in chunks.
+            let revision_start = items.partition_point(|item| item.revision() < revision);
+            if bytes > BATCH_MEMORY_MAX && items.len() - revision_start > 1 {
+                bytes -= items.drain(revision_start..).map(|item| item.bytes()).sum::<usize>();
                 items.push(Item::Large(revision));
             }
         }
-        let fed = if items.is_empty() { FeedResult::Quiet } else { FeedResult::News };
-        let is_extendable = |last: &Arc<Batch>| {
-            last.items.is_empty() && last.through == after && last.generation == generation
-        };
-        if fed == FeedResult::Quiet
-            && let Some(last) = ring.get(self.seq).filter(is_extendable)
-        {
-            ring.put(Batch { seq: self.seq, after: last.after, through: self.through, generation, items });
-            return Ok(fed);
-        }
-        self.seq += 1;
-        ring.put(Batch { seq: self.seq, after, through: self.through, generation, items });
-        self.account(ring, bytes);
-        Ok(fed)
+        Ok((items, bytes))
     }
 
     /// Accounts for a new batch, and evicts old ones until the ring is within its memory limit.
     fn account(&mut self, ring: &Ring, bytes: usize) {
         self.held.push_back((self.seq, bytes));
         self.held_bytes += bytes;
-        self.since_half.0 += 1;
-        self.since_half.1 += bytes;
-        while self.held_bytes > RING_BYTES_MAX && self.held.len() > 1 {
-            if let Some((seq, bytes)) = self.held.pop_front() {
-                self.held_bytes -= bytes;
-                if ring.get(seq).is_some() {
-                    ring.drop_one(seq);
-                }
+        self.added_batches += 1;
+        self.added_bytes += bytes;
+
+        // The newest batch always stays. An old batch's slot may already hold a newer one, which must stay
+        // too.
+        while self.held_bytes > RING_BYTES_MAX
+            && self.held.len() > 1
+            && let Some((seq, bytes)) = self.held.pop_front()
+        {
+            self.held_bytes -= bytes;
+            if ring.get(seq).is_some() {
+                ring.evict(seq);
             }
         }
+
         // Stop accounting for batches that newer ones have overwritten in the ring buffer.
-        while self.held.front().is_some_and(|(seq, _)| ring.get(*seq).is_none()) {
-            if let Some((_, bytes)) = self.held.pop_front() {
-                self.held_bytes -= bytes;
-            }
+        while let Some((_, bytes)) = self.held.pop_front_if(|(seq, _)| ring.get(*seq).is_none()) {
+            self.held_bytes -= bytes;
         }
     }
 }

@@ -92,8 +92,8 @@ struct Table {
     generation: u64,
     /// The wake-up handles of new watchers whose filters select changes that no earlier watcher wanted.
     newcomers: Vec<Arc<Notify>>,
-    /// The markers of the groups that were created since the feed last began a batch.
-    unset: Vec<LastChange>,
+    /// The [`LastChange`] of each group that was created since the feed last began a batch.
+    new_groups: Vec<LastChange>,
     large_pages: LargePages,
     events: EventPool,
 }
@@ -186,6 +186,7 @@ impl Interests {
     pub fn add(&self, filter: &Filter) -> Interest {
         let mut table = self.lock();
         let table = &mut *table;
+
         let group = match filter.keys.group() {
             Keys::One(key) => table.keys.entry(key).or_default(),
             Keys::Prefix(prefix) | Keys::Range(prefix, _) => {
@@ -196,17 +197,23 @@ impl Interests {
                 group
             }
         };
-        let is_new = group.watchers == 0 || (filter.prev && group.with_prev == 0);
-        if group.watchers == 0 {
-            table.unset.push(group.last_change.clone());
-        }
+
+        let is_first = group.watchers == 0;
+        let is_first_with_prev = filter.prev && group.with_prev == 0;
         group.watchers += 1;
         group.with_prev += usize::from(filter.prev);
+        if is_first {
+            table.new_groups.push(group.last_change.clone());
+        }
+
+        // If this watcher wants something that no other did, the existing batches lack it. A new generation
+        // tells its cursor to read history instead of those.
         let news = Arc::clone(&group.news);
-        if is_new {
+        if is_first || is_first_with_prev {
             table.generation += 1;
             table.newcomers.push(Arc::clone(&news));
         }
+
         Interest {
             generation: table.generation,
             news,
@@ -220,15 +227,19 @@ impl Interests {
     pub fn remove(&self, filter: &Filter) {
         let mut table = self.lock();
         let table = &mut *table;
+
         let keys = filter.keys.group();
         let (groups, key) = match &keys {
             Keys::One(key) => (&mut table.keys, key),
             Keys::Prefix(prefix) | Keys::Range(prefix, _) => (&mut table.prefixes, prefix),
         };
         let Some(group) = groups.get_mut(key) else { return };
+
         group.watchers -= 1;
         group.with_prev -= usize::from(filter.prev);
-        let (is_last, is_last_prev) = (group.watchers == 0, filter.prev && group.with_prev == 0);
+        let is_last = group.watchers == 0;
+        let is_last_with_prev = filter.prev && group.with_prev == 0;
+
         if is_last {
             groups.remove(key);
             if let Keys::Prefix(prefix) = &keys
@@ -240,14 +251,22 @@ impl Interests {
                 }
             }
         }
-        table.generation += u64::from(is_last || is_last_prev);
+
+        if is_last || is_last_with_prev {
+            table.generation += 1;
+        }
     }
 
     /// Begins a batch of the changes above revision `after`, and returns its generation. The batch covers all
     /// watchers registered so far. See [`Interest::generation`].
     pub(crate) fn begin_batch(&self, after: u64) -> u64 {
         let mut table = self.lock();
-        table.unset.drain(..).for_each(|last_change| last_change.0.store(after, Ordering::Release));
+
+        // The feed follows the keys of new groups from here on, so any change that it has missed is at or
+        // below `after`.
+        for last_change in table.new_groups.drain(..) {
+            last_change.0.store(after, Ordering::Release);
+        }
         table.generation
     }
 
@@ -270,13 +289,15 @@ impl Interests {
     pub fn wanted(&self, key: &[u8]) -> Wanted {
         let mut wanted = Wanted::No;
         self.lock().for_each_group(key, |group| {
-            wanted = wanted.max(if group.with_prev > 0 { Wanted::WithPrev } else { Wanted::Plain });
+            let by_group = if group.with_prev > 0 { Wanted::WithPrev } else { Wanted::Plain };
+            wanted = wanted.max(by_group);
         });
         wanted
     }
 
     /// Notifies the watchers of the keys that a batch changes, and returns their number.
     pub fn notify(&self, batch: &Batch) -> usize {
+        // Collect the groups first, and wake their watchers after the lock is released.
         let mut to_notify = Vec::new();
         let mut table = self.lock();
         for item in &batch.items {
@@ -293,15 +314,22 @@ impl Interests {
             }
         }
         drop(table);
-        to_notify.iter().for_each(|(news, _)| news.notify_waiters());
-        to_notify.iter().map(|(_, watchers)| watchers).sum()
+
+        let mut notified = 0;
+        for (news, watchers) in &to_notify {
+            news.notify_waiters();
+            notified += *watchers;
+        }
+        notified
     }
 
     /// Notifies the watchers that have registered since the last call. A batch that was being prepared while
     /// they registered may lack their changes, and they may have begun to wait before the batch was finished.
     pub fn notify_new_watchers(&self) {
         let newcomers = std::mem::take(&mut self.lock().newcomers);
-        newcomers.iter().for_each(|news| news.notify_waiters());
+        for news in &newcomers {
+            news.notify_waiters();
+        }
     }
 
     /// Locks the table of watchers. The lock is held only briefly, and never across an `await`.
@@ -314,9 +342,13 @@ impl Table {
     /// Calls `visit` for each group of watchers that watches `key`. This takes one lookup for the key, and
     /// one for each prefix length.
     fn for_each_group(&mut self, key: &[u8], mut visit: impl FnMut(&mut Group)) {
-        self.keys.get_mut(key).into_iter().for_each(&mut visit);
-        for length in self.lengths.range(..=key.len()).map(|(length, _)| *length) {
-            self.prefixes.get_mut(&key[..length]).into_iter().for_each(&mut visit);
+        if let Some(group) = self.keys.get_mut(key) {
+            visit(group);
+        }
+        for (&length, _) in self.lengths.range(..=key.len()) {
+            if let Some(group) = self.prefixes.get_mut(&key[..length]) {
+                visit(group);
+            }
         }
     }
 

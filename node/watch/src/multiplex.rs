@@ -63,7 +63,9 @@ struct Watch {
 struct Turn {
     events: Vec<Arc<Event>>,
     bytes: usize,
+    /// Whether the events end in the middle of a revision, in which case the turn must go on.
     is_within_revision: bool,
+    /// Whether the turn has requested a read of history. It gets more only to complete a revision.
     has_read_history: bool,
 }
 
@@ -85,8 +87,8 @@ pub enum Step {
 impl Multiplex {
     /// Adds a watch, under an ID that is not in use.
     pub fn add(&mut self, id: i64, cursor: Cursor) {
-        let old =
-            self.watches.insert(id, Watch { resume_after: cursor.after(), cursor, owes_progress: false });
+        let watch = Watch { resume_after: cursor.after(), cursor, owes_progress: false };
+        let old = self.watches.insert(id, watch);
         assert!(old.is_none(), "there are two watches with the ID {id}");
         self.wake(id);
     }
@@ -137,8 +139,12 @@ impl Multiplex {
 
     /// Requests one progress notification for the whole stream, once all watches have reached `revision`.
     pub fn request_stream_progress(&mut self, revision: u64) {
-        (self.awaited, self.is_progress_round) =
-            (Some(revision), self.is_progress_round && revision <= self.head.revision);
+        self.awaited = Some(revision);
+
+        // The current round cannot satisfy a request beyond its head.
+        if revision > self.head.revision {
+            self.is_progress_round = false;
+        }
     }
 
     /// Returns whether a progress notification for the whole stream is pending. If so, the stream's owner
@@ -152,11 +158,14 @@ impl Multiplex {
     pub fn begin_round(&mut self, head: RingHead) -> bool {
         assert!(self.round.is_empty(), "a round begins before the turns of {:?}", self.round);
         self.head = head;
+
+        // A progress round visits every watch, so it is put off while any is still catching up.
         let was_behind = std::mem::take(&mut self.is_behind) && !self.due.is_empty();
         self.is_progress_round = !was_behind && self.awaited.is_some_and(|awaited| awaited <= head.revision);
         if self.is_progress_round {
             self.wake_all();
         }
+
         self.round.extend(std::mem::take(&mut self.due).into_iter().rev());
         self.is_progress_round || !self.round.is_empty()
     }
@@ -168,18 +177,31 @@ impl Multiplex {
                 return Some(step);
             }
         }
-        if !std::mem::take(&mut self.is_progress_round) || self.has_abandoned {
+
+        let was_progress_round = std::mem::take(&mut self.is_progress_round);
+        if !was_progress_round || self.has_abandoned {
             return None;
         }
+        self.finish_progress_round()
+    }
+
+    /// Returns the progress notification for the whole stream, if it is true of every watch.
+    fn finish_progress_round(&mut self) -> Option<Step> {
         let through = self.head.revision;
-        let resume_after = self.watches.values().map(|watch| watch.resume_after).max();
+
+        // If any watch is elsewhere, try again in a later round. A watch may start beyond the head, which
+        // must reach it first.
         if !self.watches.values().all(|watch| watch.is_at(through)) {
-            self.awaited = self.awaited.max(resume_after);
+            let furthest = self.watches.values().map(|watch| watch.resume_after).max();
+            self.awaited = self.awaited.max(furthest);
             return None;
         }
+
         self.awaited = None;
-        self.watches.values_mut().for_each(|watch| watch.resume_after = through);
-        resume_after.map(|_| Step::Progress(None, through))
+        for watch in self.watches.values_mut() {
+            watch.resume_after = through;
+        }
+        if self.watches.is_empty() { None } else { Some(Step::Progress(None, through)) }
     }
 
     /// Reads the history of a watch that is behind, and continues the round. Returns the steps taken, which
@@ -189,7 +211,10 @@ impl Multiplex {
     /// into one turn, because a handoff to a thread that may block costs more than reading a quiet watch's
     /// history.
     pub fn read_history(&mut self, id: i64, ring: &Ring, view: &View) -> Vec<Step> {
-        let (mut steps, mut pages, mut bytes) = (Vec::new(), 0, 0);
+        let mut steps = Vec::new();
+        let mut pages = 0;
+        let mut bytes = 0;
+
         let mut next = Some(Step::ReadHistory(id));
         while let Some(step) = next {
             match step {
@@ -200,8 +225,8 @@ impl Multiplex {
                 }
                 Step::ReadHistory(id) => {
                     pages += 1;
-                    if let Some(Err(error)) =
-                        self.watches.get_mut(&id).map(|watch| watch.cursor.read_history(view))
+                    if let Some(watch) = self.watches.get_mut(&id)
+                        && let Err(error) = watch.cursor.read_history(view)
                     {
                         self.remove(id);
                         steps.push(Step::Unreadable(id, error));
@@ -218,11 +243,17 @@ impl Multiplex {
         steps
     }
 
+    /// Continues the turn of the watch `id`, which is the next in the round. Returns `None` if the turn ends
+    /// with nothing to send.
     fn take_turn(&mut self, id: i64, ring: &Ring) -> Option<Step> {
+        // The watch may have been removed since the round began.
         let Some(watch) = self.watches.get_mut(&id) else {
             self.round.pop();
             return None;
         };
+
+        // Collect events until the watch has caught up or used up its turn. A turn never ends within a
+        // revision, because the client must receive each revision whole.
         let turn = &mut self.turn;
         let is_behind = loop {
             if turn.bytes >= TURN_BYTES && !turn.is_within_revision {
@@ -246,22 +277,33 @@ impl Multiplex {
                 }
             }
         };
+
+        // End the turn. A turn sends either events or a progress notification, so a watch that has both, or
+        // is still behind, gets another in the next round.
         self.round.pop();
         self.is_behind |= is_behind;
         let mut events = std::mem::take(turn).events;
-        if is_behind || watch.owes_progress && !events.is_empty() {
+        if is_behind || (watch.owes_progress && !events.is_empty()) {
             self.due.insert(id);
         }
+
         if let Some(last) = events.last() {
             watch.resume_after = last.revision;
             events.sort_by_key(|event| (event.revision, event.nth));
             return Some(Step::Events(id, events));
         }
+        if is_behind {
+            return None;
+        }
+
+        // The request for progress is dropped if the watch is beyond the head.
         let through = self.head.revision;
-        (!is_behind && std::mem::take(&mut watch.owes_progress) && watch.is_at(through)).then(|| {
-            watch.resume_after = through;
-            Step::Progress(Some(id), through)
-        })
+        let owed_progress = std::mem::take(&mut watch.owes_progress);
+        if !owed_progress || !watch.is_at(through) {
+            return None;
+        }
+        watch.resume_after = through;
+        Some(Step::Progress(Some(id), through))
     }
 }
 

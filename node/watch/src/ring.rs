@@ -86,12 +86,14 @@ impl Ring {
 
     /// Returns the batch with sequence number `seq`, if the ring buffer still has it.
     pub fn get(&self, seq: u64) -> Option<Arc<Batch>> {
+        // A newer batch may have overwritten the slot.
         self.slot(seq).load_full().filter(|batch| batch.seq == seq)
     }
 
     /// Returns the number of the batch that contains the revision after `after`, if the ring has it. `newest`
     /// is the number of the newest batch.
     pub fn seek(&self, newest: u64, after: u64) -> Option<u64> {
+        // Search from the newest batch, and stop at the first one that is gone.
         let oldest = newest.saturating_sub(self.slots.len() as u64 - 1);
         for seq in (oldest..=newest).rev() {
             let batch = self.get(seq)?;
@@ -102,11 +104,12 @@ impl Ring {
         None
     }
 
+    /// Stores a batch, which overwrites the one in its slot.
     pub(crate) fn put(&self, batch: Batch) {
         self.slot(batch.seq).store(Some(Arc::new(batch)));
     }
 
-    pub(crate) fn drop_one(&self, seq: u64) {
+    pub(crate) fn evict(&self, seq: u64) {
         self.slot(seq).store(None);
     }
 

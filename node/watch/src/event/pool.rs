@@ -63,6 +63,7 @@ impl EventPool {
         })
     }
 
+    /// Counts an event's memory in this pool until the event is dropped.
     fn link(&self, mut event: Event, pooled: Pooled) -> Arc<Event> {
         self.0.bytes.fetch_add(event.bytes(), Ordering::Relaxed);
         event.pooled = Some(pooled);
@@ -78,14 +79,17 @@ impl Drop for Event {
     fn drop(&mut self) {
         let Some(Pooled { pool, is_indexed }) = &self.pooled else { return };
         pool.0.bytes.fetch_sub(self.bytes(), Ordering::Relaxed);
-        if *is_indexed {
-            let (id, mut index) = (EventId::of(self), pool.index());
-            // Another watcher may have read the event again in the meantime.
-            if let Some(newer) = index.remove(&id).filter(|entry| entry.strong_count() > 0) {
-                index.insert(id, newer);
-            } else if index.is_empty() {
-                index.shrink_to(IDLE_CAPACITY);
-            }
+        if !*is_indexed {
+            return;
+        }
+
+        // Another watcher may have read the event again in the meantime, and its entry must stay.
+        let id = EventId::of(self);
+        let mut index = pool.index();
+        if let Some(newer) = index.remove(&id).filter(|entry| entry.strong_count() > 0) {
+            index.insert(id, newer);
+        } else if index.is_empty() {
+            index.shrink_to(IDLE_CAPACITY);
         }
     }
 }
