@@ -70,20 +70,26 @@ pub(super) async fn put_role(
     let expected_tag = conditions::for_role(&head.headers)?;
     context.service.check_role_is_editable(&name)?;
     context.service.require_cluster_key().await?;
+
     let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
     let expected =
         "{\"allow\": [{\"prefix\": PREFIX, \"can\": [\"read\", \"write\", \"lock\"]}], \"members\": [NAME]}";
     let request: wire::PutRole = body::parse(&write.body, expected)?;
     let role = roles::read(&name, request).map_err(HttpError::Field)?;
+
     let _only_change = begin_role_change(&context).await?;
     let before = state_before_change(&context).await?;
+
     // Editing a role must not raise the feature level, so in an older cluster this node checks the
-    // precondition.
+    // precondition. A retry passes although its first attempt has changed the tag.
     let store_checks = before.position().level() >= ROLE_CONDITIONS_LEVEL;
     let is_retry = before.access().roles().get(&name) == Some(&role);
-    if !store_checks && !is_retry && expected_tag.is_some_and(|tag| tag != roles_tag(&before)) {
+    let is_outdated = expected_tag.is_some_and(|tag| tag != roles_tag(&before));
+    if !store_checks && !is_retry && is_outdated {
         return Err(Error::RolesChanged.into());
     }
+
+    // The store compares the index of the last change, which is one less than the tag.
     let if_access = expected_tag.filter(|_| store_checks).map(|tag| tag.wrapping_sub(1));
     let put = PutRole { name: name.clone(), role: Some(role.clone()), if_access };
     let (applied, replayed) = write.execute(Operation::PutRole(put)).await?;
@@ -92,6 +98,7 @@ pub(super) async fn put_role(
         CommandResult::PreconditionFailed(_) => return Err(Error::RolesChanged.into()),
         other => return Err(Error::from_reply(other, replayed).into()),
     }
+
     log_role_change(&context, &before, &name, Some(&role));
     Ok((Replayed(replayed), Json(roles::write(&name, &role))).into_response())
 }
@@ -110,16 +117,18 @@ pub(super) async fn delete_role(
     if roles::check_name("", &name).is_err() {
         return Err(HttpError::Parameters("invalid role name; GET /v1/roles lists the roles"));
     }
+
     let operation = Operation::PutRole(PutRole { name: name.clone(), role: None, if_access: None });
     let _only_change = begin_role_change(&context).await?;
     let before = state_before_change(&context).await?;
     let (changed, replayed) =
         receive::write_without_body::<AccessChanged>(&context, &head, body, operation).await?;
-    if changed.existed > 0 {
+
+    let deleted = changed.existed > 0;
+    if deleted {
         log_role_change(&context, &before, &name, None);
     }
-    Ok((Replayed(replayed), Json(wire::RoleDeleted { role: name, deleted: changed.existed > 0 }))
-        .into_response())
+    Ok((Replayed(replayed), Json(wire::RoleDeleted { role: name, deleted })).into_response())
 }
 
 /// Returns the entity tag of all roles, which changes with every change to a role or a token. Like a
@@ -160,13 +169,14 @@ pub(super) async fn list_tokens(context: RequestContext, head: RequestHead) -> R
     head.query(&[])?;
     context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
     let view = context.view_for(Permission::Admin, ALL)?;
+
     let now_ms = context.status().cluster_time_ms;
-    let state = |(id, token): (&String, &balsa_store::Token)| wire::Token {
+    let to_wire = |(id, token): (&String, &balsa_store::Token)| wire::Token {
         id: id.clone(),
         name: token.name.clone(),
         remaining_ms: (token.ends_ms != 0).then(|| token.ends_ms.saturating_sub(now_ms)),
     };
-    let mut tokens: Vec<wire::Token> = view.access().tokens().iter().map(state).collect();
+    let mut tokens: Vec<wire::Token> = view.access().tokens().iter().map(to_wire).collect();
     tokens.sort_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
     Ok(Json(wire::Tokens { tokens }).into_response())
 }
@@ -182,6 +192,7 @@ pub(super) async fn new_token(
     head.reject_conditions()?;
     request_id::reject(&head.headers)?;
     context.service.require_cluster_key().await?;
+
     let body = receive::read_small(&context, body).await?;
     let request: wire::NewToken = body::parse(&body, "{\"name\": NAME, \"ttl\"?: \"2160h\"}")?;
     let name = request.name;
@@ -190,10 +201,13 @@ pub(super) async fn new_token(
         return Err(HttpError::Field("`name` is reserved; choose another one".to_owned()));
     }
     let ttl_ms = request.ttl.as_deref().map(ttl_field).transpose()?;
+
+    // Only the token's digest enters the log, so this response is the only copy of its secret.
     let NewToken { id, text } = NewToken::random().map_err(|error| Error::Store(error.to_string()))?;
     let digest = Bytes::copy_from_slice(token::digest_of(&text).as_ref());
     let add = AddToken { id: id.clone(), name: name.clone(), digest, ttl_ms: ttl_ms.unwrap_or_default() };
     context.write::<AccessChanged>(Operation::AddToken(add), WriteOptions::default()).await?;
+
     let ttl = request.ttl.as_deref().unwrap_or("none");
     context.audit_change(format!("created token {id} for {name}; ttl: {ttl}"));
     Ok(Json(wire::TokenMade { token: text, id, name, ttl_ms }).into_response())
@@ -232,9 +246,12 @@ async fn revoke(
     revoke: RevokeTokens,
 ) -> Result<Response, HttpError> {
     head.reject_conditions()?;
+
+    // The store reports only a count, so list the tokens beforehand for the audit log.
     let before = state_before_change(&context).await?;
     let matching = before.access().tokens().iter().filter(|(id, token)| revoke.matches(id, &token.name));
     let matching: Vec<String> = matching.map(|(id, token)| format!("{id} of {}", token.name)).collect();
+
     let (changed, replayed) =
         receive::write_without_body::<AccessChanged>(&context, head, body, Operation::RevokeTokens(revoke))
             .await?;

@@ -19,6 +19,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     head.query(&[])?;
     conditions::check_without_etag(&head.headers)?;
     request_id::reject(&head.headers)?;
+
     let (backup::Header { cluster, revision, .. }, stream) =
         context.start_backup(BackupEnding::EndFrame).await?;
     let headers = [

@@ -143,20 +143,20 @@ pub(super) fn format(dialect: Dialect, headers: &HeaderMap) -> Result<Format, Bo
     if dialect == Dialect::Root {
         return Ok(Format::Json);
     }
+
     let mut types = headers.get_all(CONTENT_TYPE).iter();
-    let (Some(content_type), None) = (types.next(), types.next()) else {
-        let none = !headers.contains_key(CONTENT_TYPE);
-        return if none {
-            Ok(Format::Raw("application/octet-stream".to_owned()))
-        } else {
-            Err(BodyError::ContentType)
-        };
+    let Some(content_type) = types.next() else {
+        return Ok(Format::Raw("application/octet-stream".to_owned()));
     };
+    if types.next().is_some() {
+        return Err(BodyError::ContentType);
+    }
     let text = content_type.to_str().map_err(|_| BodyError::ContentType)?.trim();
     if text.is_empty() || text.len() > CONTENT_TYPE_BYTES_MAX {
         return Err(BodyError::ContentType);
     }
-    let essence = text.split(';').next().unwrap_or(text).trim();
+
+    let essence = essence_of(text);
     if essence.eq_ignore_ascii_case("application/json") {
         return Ok(Format::Json);
     }
@@ -169,10 +169,15 @@ pub(super) fn format(dialect: Dialect, headers: &HeaderMap) -> Result<Format, Bo
     Ok(Format::Raw(text.to_owned()))
 }
 
+/// Returns a content type without its parameters, such as `charset`.
+fn essence_of(content_type: &str) -> &str {
+    content_type.split(';').next().unwrap_or(content_type).trim()
+}
+
 /// Returns whether a raw value may have this content type. Values written through the etcd API have an empty
 /// type.
 pub(super) fn is_storable_type(text: &str) -> bool {
-    let essence = text.split(';').next().unwrap_or(text).trim();
+    let essence = essence_of(text);
     text.len() <= CONTENT_TYPE_BYTES_MAX
         && text.bytes().all(|byte| (b' '..=b'~').contains(&byte))
         && (text.is_empty() || !essence.is_empty())
@@ -201,6 +206,8 @@ struct Envelope<'a> {
     value: &'a RawValue,
 }
 
+/// Returns the field `value` of a JSON object. An error suggests how to store a body that is not such an
+/// object.
 fn envelope(body: &[u8]) -> Result<&RawValue, BodyError> {
     let parsed: Result<Envelope<'_>, BodyError> = object(body, "{\"value\": JSON}");
     parsed.map(|envelope| envelope.value).map_err(|error| match error {
@@ -282,6 +289,7 @@ pub(super) fn describe_json_error(error: &serde_json::Error) -> String {
     }
 }
 
+/// Converts an error of the JSON parser.
 fn not_json(expected: &'static str, error: &serde_json::Error) -> BodyError {
     let why = describe_json_error(error);
     // Only serde's message distinguishes an unknown field from other invalid data; a test checks the wording.

@@ -28,6 +28,7 @@ const _: () = assert!(
         && wire::BYTES == command::BULK_BYTES
 );
 
+/// Handles `POST /v1/bulk`, which applies or checks a bulk write.
 pub(super) async fn post(
     context: RequestContext,
     head: RequestHead,
@@ -38,11 +39,13 @@ pub(super) async fn post(
     let limits = context.limits();
     let bytes_max = BODY_BYTES_MAX.min(limits.write_bytes_in_flight / 2).max(txn::body_bytes_max(limits));
     let write = receive::read_write(&context, &head, body, bytes_max).await?;
+
     let expected = r#"{"changes": [{"key": KEY, "revision": N, "value": JSON}], "unchanged"?: {"prefix": PREFIX, "since": N}}"#;
     let BulkRequest { changes, unchanged, dry_run, .. } = body::parse(&write.body, expected)?;
     let changes = changes.into_iter().enumerate().map(|(at, change)| parse_change(&context, at, change));
     let mut bulk = Bulk { changes: changes.collect::<Result<_, _>>()?, unchanged: None };
     bulk.check().map_err(txn::rejected)?;
+
     if !dry_run {
         require_level(&context).await?;
     }
@@ -57,24 +60,12 @@ pub(super) async fn post(
         }
         .into());
     }
-    let mut response = BulkAnswer::default();
-    if dry_run {
-        let needs_space = bulk.changes.iter().any(|change| change.value.is_some());
-        let operation = Operation::Bulk(bulk);
-        context.check_write(&operation).await?;
-        context.confirm_read().await?;
-        response.quotas = context.quota_effects(operation).await?;
 
-        // The leader drops history only for a real write, so a dry run must not keep that from being sent.
-        let status = context.status();
-        let can_make_room = status.space.as_ref().is_some_and(|space| space.can_make_room);
-        if let Some(why) = status.storage_full.clone().filter(|_| needs_space && !can_make_room) {
-            return Err(Error::from(WriteError::StorageFull { why }).into());
-        }
-        response.revision = context.view().revision();
-        response.space = context.service.space_above(response.revision);
-        return Ok(Json(response).into_response());
+    if dry_run {
+        return Ok(Json(check_without_writing(&context, bulk).await?).into_response());
     }
+
+    // A write that only requires keys to be absent changes nothing, and is not audited.
     let has_effect = bulk.changes.iter().any(|change| change.value.is_some() || change.revision != 0);
     let (done, replayed) =
         write.execute::<PutDone>(Operation::Bulk(bulk)).await.map_err(|error| match error {
@@ -84,13 +75,42 @@ pub(super) async fn post(
     if has_effect {
         context.audit_batch(head.operation().unwrap_or("bulk"), done.revision);
     }
+
+    let mut response = BulkAnswer::default();
     response.revision = done.revision;
     Ok((Revision(done.revision), Replayed(replayed), Json(response)).into_response())
 }
 
+/// Performs a dry run, which checks the permissions, the quotas and the space, but not the conditions.
+async fn check_without_writing(context: &RequestContext, bulk: Bulk) -> Result<BulkAnswer, Error> {
+    let needs_space = bulk.changes.iter().any(|change| change.value.is_some());
+    let operation = Operation::Bulk(bulk);
+    context.check_write(&operation).await?;
+    context.confirm_read().await?;
+    let quotas = context.quota_effects(operation).await?;
+
+    // The leader drops history only for a real write, so a dry run must not keep that from being sent.
+    let status = context.status();
+    let can_make_room = status.space.as_ref().is_some_and(|space| space.can_make_room);
+    if needs_space
+        && !can_make_room
+        && let Some(why) = status.storage_full.clone()
+    {
+        return Err(WriteError::StorageFull { why }.into());
+    }
+
+    let mut response = BulkAnswer::default();
+    response.quotas = quotas;
+    response.revision = context.view().revision();
+    response.space = context.service.space_above(response.revision);
+    Ok(response)
+}
+
+/// Validates the change at position `at` of a request, and converts it to its form in the log.
 fn parse_change(context: &RequestContext, at: usize, change: wire::BulkChange) -> Result<BulkChange, Error> {
     let wire::BulkChange { key, revision, value, value_base64, content_type, delete, .. } = change;
     let invalid = |field: &str, why: String| Error::Txn { path: format!("/changes/{at}{field}"), why };
+
     if !delete {
         let put = txn::parse_put(context, PutOp { key, value, value_base64, content_type, lease: None })
             .map_err(|(path, why)| invalid(path.trim_start_matches("/put"), why))?;
@@ -102,6 +122,7 @@ fn parse_change(context: &RequestContext, at: usize, change: wire::BulkChange) -
             keep_lease: true,
         });
     }
+
     if value.is_some() || value_base64.is_some() || content_type.is_some() {
         return Err(invalid("", "a deletion has no value".to_owned()));
     }
@@ -113,6 +134,7 @@ fn parse_change(context: &RequestContext, at: usize, change: wire::BulkChange) -
 /// decision.
 async fn require_level(context: &RequestContext) -> Result<(), Error> {
     let level = || context.view().position().level();
+    // The level may have been raised by a log entry that this node has not applied yet.
     if level() < BULK_LEVEL {
         context.prepare_read(Consistency::Linearizable, Permission::Write, Scope::Any).await?;
     }
@@ -129,6 +151,7 @@ async fn advance(context: &RequestContext, condition: wire::Unchanged) -> Result
     let range = KeyInterval::from_prefix(&condition.prefix);
     context.prepare_read(Consistency::Linearizable, Permission::Read, range.scope()).await?;
     let view = context.view_for(Permission::Read, range.scope())?;
+
     let unchanged = Unchanged { start: range.start, end: range.end, since: condition.since };
     context
         .read_history(move || {

@@ -12,6 +12,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use balsa_engine::request::{AdminReply, AdminRequest};
+use balsa_engine::status::Status;
 use balsa_raft::NodeId;
 use balsa_status::{describe, diagnostics, membership};
 use balsa_store::access::{ALL, Scope};
@@ -35,26 +36,22 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     head.query(&[])?;
     let status = context.status();
     let view = context.view();
-    // The store's digest is an unkeyed hash, so it would let a caller confirm a guess about a value that the
-    // caller may not read.
-    let may_read_all = context.caller.reauthorized(&view).check(Permission::Read, ALL).is_ok();
-    let store = StoreState {
-        applied_index: view.applied_index(),
-        revision: view.revision(),
-        digest: if may_read_all { format!("{:032x}", view.digest()) } else { String::new() },
-    };
-    let cluster = describe(&status, store);
+
+    let cluster = describe(&status, store_state(&context, &view));
     let standing = context.service.recent.load().standing(&status, recent::now_ms());
     let diagnostics = diagnostics(&status);
     let topology = context.service.locations.of(&status);
     let backup_report = context.service.scheduled_backups.load_full();
 
+    // Each source adds its findings, and the verdict follows from all of them.
     let place = &context.service.place;
     let platform = Platform { place, container_engine: crate::container::engine() };
     let (mut quorum, mut findings) = verdict::assess_quorum(&cluster, &standing, &diagnostics, platform);
     balsa_status::notices::add_findings(&status, place, &mut quorum, &mut findings);
     findings.extend(topology.findings(&cluster, &[], place, &mut quorum));
-    findings.extend(backup_report.as_ref().and_then(|it| it.finding(&status.peer_backups, recent::now_ms())));
+    findings.extend(
+        backup_report.as_ref().and_then(|report| report.finding(&status.peer_backups, recent::now_ms())),
+    );
     findings.extend(context.pressure_findings(&view));
     let verdict = verdict::conclude(quorum, &mut findings);
 
@@ -66,16 +63,9 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         keys: view.stats().live_keys,
         oldest_revision: view.compacted_revision(),
     };
-    let history = HistoryStatus {
-        oldest_time_ms: view.position().timeline.map(|times| times.first_ms),
-        needs_feature_level: (view.damage().is_none()
-            && !status.is_store_outdated
-            && view.position().level() < STAMPS_LEVEL)
-            .then_some(STAMPS_LEVEL),
-    };
     Ok(Json(ClusterResponse {
         cluster,
-        history,
+        history: history_status(&status, &view),
         security: security(&context, &view),
         outlook,
         diagnostics,
@@ -83,6 +73,30 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         backups: backup_report.map(|report| report.at(recent::now_ms())),
     })
     .into_response())
+}
+
+/// Describes this node's store, as far as the caller may know.
+fn store_state(context: &RequestContext, view: &View) -> StoreState {
+    // The store's digest is an unkeyed hash, so it would let a caller confirm a guess about a value that the
+    // caller may not read.
+    let may_read_all = context.caller.reauthorized(view).check(Permission::Read, ALL).is_ok();
+    StoreState {
+        applied_index: view.applied_index(),
+        revision: view.revision(),
+        digest: if may_read_all { format!("{:032x}", view.digest()) } else { String::new() },
+    }
+}
+
+/// Describes how far back the times of revisions are known, and whether recording them needs a higher feature
+/// level.
+fn history_status(status: &Status, view: &View) -> HistoryStatus {
+    // A damaged or outdated store may be behind the cluster's feature level.
+    let is_level_known = view.damage().is_none() && !status.is_store_outdated;
+    let lacks_stamps = is_level_known && view.position().level() < STAMPS_LEVEL;
+    HistoryStatus {
+        oldest_time_ms: view.position().timeline.map(|times| times.first_ms),
+        needs_feature_level: lacks_stamps.then_some(STAMPS_LEVEL),
+    }
 }
 
 /// Handles `GET /v1/samples`, which returns this node's recent metric samples.
@@ -112,6 +126,7 @@ struct ClusterResponse {
     backups: Option<BackupStatus>,
 }
 
+/// Summarizes how peers are authenticated, and what anonymous callers may do.
 fn security(context: &RequestContext, view: &View) -> Security {
     let peers = context.service.tls.as_ref().map(ClientTls::peers);
     let anonymous = view.access().anonymous();
@@ -147,16 +162,14 @@ pub(super) async fn add_member(
             return Err(HttpError::Field(format!("`{name}` is `{address}`; it must be HOST:PORT")));
         }
     }
-    change(
-        &context,
-        AdminRequest::AddMember {
-            id: node_id("id", &request.id)?,
-            slot: request.slot,
-            peer_address: request.peer_address,
-            client_address: request.client_address,
-        },
-    )
-    .await
+
+    let add = AdminRequest::AddMember {
+        id: node_id("id", &request.id)?,
+        slot: request.slot,
+        peer_address: request.peer_address,
+        client_address: request.client_address,
+    };
+    change(&context, add).await
 }
 
 /// Handles `POST /v1/cluster/members/{id}/promote`, which makes a learner a voter.
@@ -220,6 +233,7 @@ async fn read<T: serde::de::DeserializeOwned>(
     Ok(body::parse(&body, expected)?)
 }
 
+/// Executes a membership change or a leadership transfer, and responds with the resulting members.
 async fn change(context: &RequestContext, request: AdminRequest) -> Result<Response, HttpError> {
     let AdminReply { members, cluster } = context.admin(request).await?;
     let members = members.into_iter().map(|member| MemberAddress {
@@ -247,8 +261,9 @@ fn member_id(text: &str) -> Result<NodeId, HttpError> {
 }
 
 fn parse_id(text: &str) -> Option<NodeId> {
-    let digits = (1..=16).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_hexdigit());
-    u64::from_str_radix(text, 16).ok().filter(|id| digits && *id != 0).map(NodeId)
+    // Check for digits, because `from_str_radix` alone would accept a leading `+`.
+    let is_hex = (1..=16).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    u64::from_str_radix(text, 16).ok().filter(|id| is_hex && *id != 0).map(NodeId)
 }
 
 #[cfg(test)]

@@ -94,11 +94,15 @@ pub(super) enum Evaluation {
 impl ReadConditions {
     /// Compares a read's `If-Match` and `If-None-Match` conditions with the revision of the key.
     pub(super) fn evaluate(&self, revision: u64) -> Evaluation {
-        let has = |tags: &Tags| tags.any || tags.revisions.contains(&revision);
-        if self.if_match.as_ref().is_some_and(|tags| !has(tags)) {
+        let matches = |tags: &Tags| tags.any || tags.revisions.contains(&revision);
+        if self.if_match.as_ref().is_some_and(|tags| !matches(tags)) {
             return Evaluation::Failed;
         }
-        if self.if_none_match.as_ref().is_some_and(has) { Evaluation::NotModified } else { Evaluation::Send }
+        if self.if_none_match.as_ref().is_some_and(matches) {
+            Evaluation::NotModified
+        } else {
+            Evaluation::Send
+        }
     }
 }
 
@@ -182,7 +186,11 @@ struct Tags {
 }
 
 /// Parses the entity tags in all headers called `name`. Returns `None` if there are none.
-fn tags(headers: &HeaderMap, name: HeaderName, by: Comparison) -> Result<Option<Tags>, ConditionError> {
+fn tags(
+    headers: &HeaderMap,
+    name: HeaderName,
+    comparison: Comparison,
+) -> Result<Option<Tags>, ConditionError> {
     let mut found = None;
     for value in headers.get_all(&name) {
         let Tags { any, revisions } = found.get_or_insert_default();
@@ -191,6 +199,8 @@ fn tags(headers: &HeaderMap, name: HeaderName, by: Comparison) -> Result<Option<
             *any = true;
             continue;
         }
+
+        // An entity tag may contain commas, so the list cannot simply be split at them.
         while let Some(at) = rest.iter().position(|byte| !matches!(byte, b' ' | b'\t' | b',')) {
             let (is_weak, tag) = match rest[at..].strip_prefix(b"W/") {
                 Some(tag) => (true, tag),
@@ -200,7 +210,10 @@ fn tags(headers: &HeaderMap, name: HeaderName, by: Comparison) -> Result<Option<
             let (Some(b""), Some(opaque), Some(after)) = (parts.next(), parts.next(), parts.next()) else {
                 return Err(invalid_value(name, value, "revisions in quotes, such as \"7\", or *"));
             };
-            revisions.extend(number(opaque).filter(|_| by == Comparison::Weak || !is_weak));
+
+            if comparison == Comparison::Weak || !is_weak {
+                revisions.extend(number(opaque));
+            }
             rest = after;
         }
     }

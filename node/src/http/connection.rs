@@ -86,6 +86,7 @@ impl ConnectionHandler for HttpApi {
         if has_priority(&head) {
             return Box::pin(self.serve_one_request(stream, received)).await;
         }
+
         let response = match requested_path(&head).as_deref() {
             Some("/livez" | "/healthz") => health::liveness(&self.service).into_response(),
             Some("/v1/watch") if head.to_ascii_lowercase().contains(sse::CONTENT_TYPE) => {
@@ -107,12 +108,16 @@ impl HttpApi {
         let activity = Arc::new(Activity::new(stream.info()));
         let io = TokioIo::new(TrackedStream::new(stream, Arc::clone(&activity)));
         let handover = Mutex::new(None);
+
         let service = service_fn(|mut request: Request<Incoming>| {
             activity.set(Phase::Responding);
             let is_chunked = request.version() != Version::HTTP_10;
             let has_body = !request.body().is_end_stream();
             request.extensions_mut().insert(Arc::clone(&activity));
-            let (activity, handover) = (&activity, &handover);
+
+            // The future below must capture these by reference.
+            let activity = &activity;
+            let handover = &handover;
             // Box the response future, because hyper keeps the space for it even while the connection is
             // idle.
             let responding = Box::pin(self.respond(request));
@@ -128,25 +133,25 @@ impl HttpApi {
                 Ok::<_, Infallible>(response)
             }
         });
-        let mut builder = http1::Builder::new();
-        // A client that half-closes the connection still wants its response. Hyper's header timeout is
-        // disabled, because it would need a timer for each request.
-        builder.half_close(true).max_buf_size(HEAD_BYTES_MAX).header_read_timeout(None);
-        let mut http = builder.serve_connection(io, service);
+
+        let mut http = http1_builder().serve_connection(io, service);
 
         // The node's shutdown may have begun before the connection's first byte arrived.
         state.mark_changed();
         let interval = limits.head_timeout.min(limits.idle_timeout) / 2;
         let mut tick = pin!(sleep_until(Instant::now() + interval));
         let mut is_closing = false;
+
         loop {
             let event = tokio::select! {
                 biased;
                 _ = &mut http => Event::Ended,
+                // This needs no waker: only polling `http`, just above, can send the headers.
                 () = poll_fn(|_| if activity.head().is_sent() { Poll::Ready(()) } else { Poll::Pending }) => Event::HeadSent,
                 () = &mut tick => Event::Tick,
                 changed = state.changed() => if changed.is_ok() { Event::ListenerState } else { Event::Ended },
             };
+
             match event {
                 Event::Ended => {
                     drop(http);
@@ -169,6 +174,7 @@ impl HttpApi {
                     match phase {
                         Phase::Responding => {}
                         Phase::Idle if elapsed < limits.idle_timeout => {}
+                        // The graceful shutdown has not finished within one interval.
                         Phase::Idle if is_closing => return None,
                         Phase::Idle => {
                             is_closing = true;
@@ -177,12 +183,7 @@ impl HttpApi {
                         Phase::ReadingHead if elapsed < limits.head_timeout => {}
                         Phase::ReadingHead => {
                             drop(http);
-                            self.service.count_rejection(&HttpError::Head.report());
-                            self.respond_and_close(
-                                stream,
-                                HttpError::Head.to_response(Some(Outcome::NotApplied)),
-                            )
-                            .await;
+                            self.reject_late_head(stream).await;
                             return None;
                         }
                     }
@@ -192,6 +193,12 @@ impl HttpApi {
         }
     }
 
+    /// Responds with 408 to a request whose headers have not arrived in time, and closes the connection.
+    async fn reject_late_head(&self, stream: &mut ClientStream) {
+        self.service.count_rejection(&HttpError::Head.report());
+        self.respond_and_close(stream, HttpError::Head.to_response(Some(Outcome::NotApplied))).await;
+    }
+
     /// Serves the request that starts with `received`, and closes the connection.
     async fn serve_one_request(&self, stream: ClientStream, received: &[u8]) {
         let activity = Arc::new(Activity::new(stream.info()));
@@ -199,10 +206,13 @@ impl HttpApi {
             request.extensions_mut().insert(Arc::clone(&activity));
             async { Ok::<_, Infallible>(self.respond(request).await) }
         });
+
+        // Hyper must see the bytes that have already been read.
         let (reader, writer) = tokio::io::split(stream);
         let io = TokioIo::new(tokio::io::join(received.chain(reader), writer));
-        let mut builder = http1::Builder::new();
-        builder.keep_alive(false).half_close(true).max_buf_size(HEAD_BYTES_MAX).header_read_timeout(None);
+
+        let mut builder = http1_builder();
+        builder.keep_alive(false);
         // An error concerns only this client.
         let _ = builder.serve_connection(io, service).await;
     }
@@ -212,12 +222,14 @@ impl HttpApi {
     async fn respond_and_close(&self, stream: &mut ClientStream, response: Response) {
         let (parts, body) = self.add_common_headers(response).into_parts();
         let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
+
         let mut bytes = format!("HTTP/1.1 {}\r\n", parts.status).into_bytes();
         for (name, value) in &parts.headers {
             bytes.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
         }
         bytes.extend(format!("content-length: {}\r\nconnection: close\r\n\r\n", body.len()).into_bytes());
         bytes.extend(body);
+
         let closing = async {
             stream.write_all(&bytes).await?;
             lingering_close(stream).await
@@ -227,10 +239,20 @@ impl HttpApi {
     }
 }
 
+/// Returns hyper's settings for a client connection.
+fn http1_builder() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    // A client that half-closes the connection still wants its response. Hyper's header timeout is
+    // disabled, because it would need a timer for each request.
+    builder.half_close(true).max_buf_size(HEAD_BYTES_MAX).header_read_timeout(None);
+    builder
+}
+
 /// Returns whether the start of a request belongs to a renewal, a release or administration.
 fn has_priority(head: &str) -> bool {
     let mut words = head.split([' ', '?', '\r']);
-    let (Some(method), Some(target)) = (words.next(), words.next()) else { return false };
+    let Some(method) = words.next() else { return false };
+    let Some(target) = words.next() else { return false };
     let path = path::normalize(target, None);
     Route::ALL.iter().any(|route| route.priority(method).is_some() && route.matches(&path))
 }

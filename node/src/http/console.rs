@@ -5,8 +5,7 @@ use super::conditions;
 use super::error::HttpError;
 use super::extract::RequestHead;
 use crate::service::RequestContext;
-use axum::response::Redirect;
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use hyper::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH, REFERRER_POLICY,
     X_CONTENT_TYPE_OPTIONS,
@@ -86,11 +85,13 @@ pub(super) async fn file(context: RequestContext, head: RequestHead) -> Result<R
         Some(below) => below.trim_start_matches('/'),
         None => ICON, // the request is for /favicon.ico, which browsers fetch by themselves
     };
+
     if !context.service.console.is_on {
         return Err(HttpError::NoSuchRoute("the console is disabled; enable it with --console on"));
     }
     let file = FILES.iter().find(|file| file.name == name);
     let file = file.ok_or(HttpError::NoSuchRoute("the console has no such file; open /ui/"))?;
+
     let is_cached = head.headers.get(IF_NONE_MATCH).is_some_and(|etag| etag.as_bytes() == BUILD.as_bytes());
     let headers = [
         (CACHE_CONTROL, "no-cache"),
@@ -99,6 +100,7 @@ pub(super) async fn file(context: RequestContext, head: RequestHead) -> Result<R
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (REFERRER_POLICY, "no-referrer"),
     ];
+    // A debug build reads the files from the source tree, so the `ETag` does not reflect edits.
     if is_cached && !cfg!(debug_assertions) {
         return Ok((headers, conditions::not_modified()).into_response());
     }

@@ -148,6 +148,7 @@ impl HttpError {
             let problem = AccessProblem { outcome, ..access_problem(denied) };
             return problem_response(problem.status, &problem);
         }
+
         let problem = Problem { outcome, ..self.problem() };
         match self {
             HttpError::WrongCluster { .. } => return extra_response(ExtraCode::WrongCluster, problem),
@@ -156,6 +157,8 @@ impl HttpError {
             }
             _ => {}
         }
+
+        // Some errors have headers of their own.
         let response = problem_response(problem.status, &problem);
         match *self {
             HttpError::Service(
@@ -176,6 +179,7 @@ impl HttpError {
         self.report().limit.map_or_else(|| self.to_string(), |limit| limit.annotate(self))
     }
 
+    /// Returns the problem document, with the fields that are specific to this error.
     fn problem(&self) -> Problem {
         let mut problem = Problem::new(self.code(), self.detail());
         match self {

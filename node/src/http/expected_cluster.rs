@@ -18,13 +18,16 @@ pub(super) fn take(mut request: Request) -> Request {
     let Some(query) = uri.query().filter(|query| query.contains(EXPECTED_CLUSTER_PARAMETER)) else {
         return request;
     };
-    let (mut expected, mut others) = (Vec::new(), Vec::new());
+
+    let mut expected = Vec::new();
+    let mut others = Vec::new();
     for part in query.split('&') {
         match part.split_once('=') {
             Some((EXPECTED_CLUSTER_PARAMETER, id)) => expected.push(id.to_owned()),
             _ => others.push(part),
         }
     }
+
     let separator = if others.is_empty() { "" } else { "?" };
     if let Ok(target) = format!("{}{separator}{}", uri.path(), others.join("&")).parse() {
         *request.uri_mut() = target;

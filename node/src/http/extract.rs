@@ -37,16 +37,20 @@ impl FromRequestParts<RouteState> for RequestContext {
             return Err(HttpError::Fragment);
         }
         super::expected_cluster::check(service, parts)?;
+
+        // The middleware has started the trace.
         let trace = parts.extensions.remove::<Arc<RequestTrace>>().ok_or(Error::UnexpectedReply)?;
         let mut context = RequestContext::new(Arc::clone(service), trace);
         if let Some(timeout) = requested_timeout(&parts.headers)? {
             context.limit_timeout(timeout);
         }
+
         let is_allowed_page = service.console.origins.allow(&parts.headers);
         // The console's files contain no cluster data, so other sites may link to them.
         if *route != Route::Ui && !is_allowed_page {
             service.check_origin(&parts.headers)?;
         }
+
         if route.access() != Access::Public {
             let mut credentials = Credentials::from_headers(&parts.headers);
             credentials.is_cross_origin = is_allowed_page;
@@ -55,10 +59,14 @@ impl FromRequestParts<RouteState> for RequestContext {
             }
             context.authenticate(&credentials).await?;
             context.count_if_anonymous();
+
+            // Requests with priority are served even beyond the connection limit.
             if route.priority(parts.method.as_str()).is_none() {
                 context.claim_connection()?;
             }
         }
+
+        // The handler checks the specific permissions.
         if route.access() == Access::AnyPermission {
             context.authorize(Permission::Anything, Scope::Any).await?;
         }

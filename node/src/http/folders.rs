@@ -7,7 +7,7 @@ use super::item::Item;
 use super::page::{PAGE_BYTES_MAX, PageEnd};
 use balsa_store::access::end_of_prefix;
 use balsa_store::command::Value;
-use balsa_store::{HistoryError, Scan, Values, View};
+use balsa_store::{Count, HistoryError, Scan, Values, View};
 use bytes::Bytes;
 use serde::Serialize;
 use std::borrow::Cow;
@@ -40,6 +40,12 @@ impl Level {
         let at = below.windows(delimiter.len()).position(|part| part == delimiter)?;
         Some(key.slice(..self.above + at + delimiter.len()))
     }
+
+    /// Returns the first key after a folder, if `position` is that folder with the [`AFTER_FOLDER`] marker.
+    fn end_of_marked_folder(&self, position: &Bytes) -> Option<Bytes> {
+        let folder = self.folder(position)?;
+        if position[folder.len()..] == [AFTER_FOLDER] { end_of_prefix(&folder) } else { None }
+    }
 }
 
 /// The keys and folders on one level of the key hierarchy.
@@ -64,24 +70,29 @@ pub(super) fn list(
 ) -> Result<Listing, HistoryError> {
     let mut listing = Listing::default();
     let mut from = scan.start.map(Bytes::copy_from_slice);
-    let (mut step, mut bytes, mut counted) = (1, 0, 0);
+    let mut step = 1;
+    let mut bytes = 0;
+    let mut counted = 0;
+
     loop {
         // Skip to the true end of the folder, because keys that are not UTF-8 may sort after the cursor's
         // 0xFF marker.
         if let Bound::Excluded(last) = &from
-            && let Some(folder) = level.folder(last).filter(|folder| last[folder.len()..] == [AFTER_FOLDER])
-            && let Some(end) = end_of_prefix(&folder)
+            && let Some(end) = level.end_of_marked_folder(last)
         {
             from = Bound::Included(end);
         }
         let start = from.as_ref().map(|key| &key[..]);
         let page = view.page_at(revision, Scan { start, ..scan }, step, PAGE_BYTES_MAX)?;
-        let mut jumped = false;
+
+        // List the page's keys, up to the first one that is in a folder.
+        let mut found_folder = false;
         for (key, value) in page.items {
             if listing.items.len() + listing.folders.len() == limit || bytes >= PAGE_BYTES_MAX {
                 listing.more = true;
                 return Ok(listing);
             }
+
             let Some(folder) = level.folder(&key) else {
                 bytes += key.len() + value.value.len();
                 listing.last = Some(key.clone());
@@ -89,34 +100,49 @@ pub(super) fn list(
                 listing.items.push((key, value));
                 continue;
             };
-            let end = end_of_prefix(&folder);
-            // Count only the folder's keys that are inside the requested key range: the caller may not be
-            // allowed to read the rest.
-            let begins = match scan.start {
-                Bound::Included(start) | Bound::Excluded(start) if *start > folder[..] => scan.start,
-                _ => Bound::Included(&folder[..]),
-            };
-            let ends = match (&end, scan.end) {
-                (Some(end), Bound::Excluded(last)) if last <= &end[..] => scan.end,
-                (Some(end), _) => Bound::Excluded(&end[..]),
-                (None, _) => scan.end,
-            };
-            let folder_scan = Scan { start: begins, end: ends, values: Values::LeftOut, ..scan };
-            let most = if counted < COUNTED_MAX { FOLDER_COUNT_MAX } else { 1 };
-            let count = view.count_at(revision, folder_scan, most)?;
+
+            let count_max = if counted < COUNTED_MAX { FOLDER_COUNT_MAX } else { 1 };
+            let count = count_folder(view, revision, scan, &folder, count_max)?;
             counted += count.keys;
+
             let after_folder: Bytes = [&folder[..], &[AFTER_FOLDER]].concat().into();
             listing.last = Some(after_folder.clone());
             from = Bound::Excluded(after_folder);
             listing.folders.push((folder, count.keys, count.more));
-            jumped = true;
+            found_folder = true;
             break; // the remaining keys of this batch may belong to the folder just skipped
         }
-        if !jumped && !page.more {
+        if !found_folder && !page.more {
             return Ok(listing);
         }
-        step = if jumped { 1 } else { (2 * step).min(STEP_MAX) };
+
+        // A folder wastes the rest of its page, so pages grow only while they have none.
+        step = if found_folder { 1 } else { (2 * step).min(STEP_MAX) };
     }
+}
+
+/// Counts up to `limit` keys of a folder. Only those within `scan` count, because the caller may not be
+/// allowed to read the rest.
+fn count_folder(
+    view: &View,
+    revision: u64,
+    scan: Scan<'_>,
+    folder: &[u8],
+    limit: usize,
+) -> Result<Count, HistoryError> {
+    let start = match scan.start {
+        Bound::Included(start) | Bound::Excluded(start) if start > folder => scan.start,
+        _ => Bound::Included(folder),
+    };
+
+    let folder_end = end_of_prefix(folder);
+    let end = match (folder_end.as_deref(), scan.end) {
+        (Some(folder_end), Bound::Excluded(scan_end)) if scan_end <= folder_end => scan.end,
+        (Some(folder_end), _) => Bound::Excluded(folder_end),
+        (None, _) => scan.end,
+    };
+
+    view.count_at(revision, Scan { start, end, values: Values::LeftOut, ..scan }, limit)
 }
 
 #[derive(Serialize)]

@@ -115,8 +115,10 @@ impl StatusHeaders {
                 headers.insert(name, value.clone());
             }
         }
-        let own: Option<u64> = headers.get(REVISION).and_then(|value| value.to_str().ok()?.parse().ok());
-        if own.is_none_or(|own| own < revision) {
+
+        let handler_revision: Option<u64> =
+            headers.get(REVISION).and_then(|value| value.to_str().ok()?.parse().ok());
+        if handler_revision.is_none_or(|set| set < revision) {
             headers.insert(REVISION, HeaderValue::from(revision));
         }
     }

@@ -32,9 +32,11 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<R
         (None, prefix) => KeyInterval::from_prefix(&prefix.unwrap_or_default()),
         (Some(_), Some(_)) => return Err(HttpError::Parameters("use either `key` or `prefix`")),
     };
-    let over = key.as_ref().map_or(span.scope(), |key| Scope::One(key.as_bytes()));
-    context.prepare_read(Consistency::Linearizable, Permission::Read, over).await?;
-    let view = context.view_for(Permission::Read, over)?.with_kept_history(span.bounds());
+
+    let scope = key.as_ref().map_or(span.scope(), |key| Scope::One(key.as_bytes()));
+    context.prepare_read(Consistency::Linearizable, Permission::Read, scope).await?;
+    let view = context.view_for(Permission::Read, scope)?.with_kept_history(span.bounds());
+
     let limit = limit.map_or(PAGE_REVISIONS, |limit| limit.min(PAGE_REVISIONS as u64) as usize);
     let wanted = move |summary: &Summary| match events {
         None => true,
@@ -49,9 +51,11 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<R
                 view.revision_at(ms.saturating_sub(1))?.map_or(0, |stamp| stamp.revision)
             }
         };
-        let (oldest, newest) = (view.compacted_revision(), view.revision());
+        let oldest = view.compacted_revision();
+        let newest = view.revision();
         let last = until.unwrap_or(newest).clamp(oldest, newest);
         let page = view.summaries(after.max(oldest), last, span.bounds(), limit, wanted)?;
+
         // A time before the timeline selects all revisions, of which some may have an earlier time.
         let is_earlier = |stamp: &Stamp| matches!(since, Some(Moment::Time(ms)) if stamp.unix_ms < ms);
         let recent = page.items.into_iter().filter(|item| !item.stamp.as_ref().is_some_and(is_earlier));
@@ -79,7 +83,9 @@ pub(super) async fn revision(context: RequestContext, head: RequestHead) -> Resu
             .with_kept_history(KeyInterval::of_key(&key).bounds()),
         None => context.view(),
     };
-    let (oldest, newest) = (view.compacted_revision(), view.revision());
+
+    let oldest = view.compacted_revision();
+    let newest = view.revision();
     let revision = match at {
         None => newest,
         Some(Moment::Revision(wanted)) if wanted > newest => {
@@ -92,6 +98,7 @@ pub(super) async fn revision(context: RequestContext, head: RequestHead) -> Resu
             return Ok(Json(RevisionTime { revision, time_ms: Some(unix_ms) }).into_response());
         }
     };
+
     let stamp = context.read_history(move || Ok(view.stamp(revision)?)).await?;
     Ok(Json(RevisionTime { revision, time_ms: stamp.map(|stamp| stamp.unix_ms) }).into_response())
 }
@@ -107,12 +114,14 @@ pub(super) async fn compact(
     head.reject_conditions()?;
     let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
     let CompactRequest { revision } = body::parse(&write.body, "{\"revision\": N}")?;
+
     // Compacting at a future revision would discard all history, and is most likely a mistake.
     context.confirm_read().await?;
     let newest = context.view_for(Permission::Admin, ALL)?.revision();
     if revision > newest {
         return Err(Error::FutureRevision { wanted: revision, newest }.into());
     }
+
     let operation = match prefix {
         None => Operation::Compact(Compact::at(revision)),
         Some(prefix) => {
@@ -125,6 +134,7 @@ pub(super) async fn compact(
             Operation::CompactKept(CompactKept { id: kept.id, revision })
         }
     };
+
     let (done, replayed) = write.execute::<Compact>(operation).await?;
     Ok((Replayed(replayed), Json(CompactAnswer { oldest_revision: done.revision })).into_response())
 }

@@ -51,42 +51,49 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     within_budget(&context, || read(&context, &head)).await
 }
 
+/// Reads a key, at the current revision or a past one, and builds the response.
 async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, HttpError> {
     let key = &*head.name()?;
     context.check_key(key)?;
     let query = head.query(query::KEY_GET)?;
     let conditions = conditions::for_read(&head.headers)?;
-    let over = Scope::One(key.as_bytes());
-    let age_ms = context.prepare_read(query.consistency, Permission::Read, over).await?;
+
+    // Authorize the read, and wait until this node's store is recent enough.
+    let scope = Scope::One(key.as_bytes());
+    let age_ms = context.prepare_read(query.consistency, Permission::Read, scope).await?;
+
+    // Read from an immutable view of the store. Taking the view authorizes the caller again.
     let keys = (Bound::Included(key.as_bytes()), Bound::Included(key.as_bytes()));
-    let past = moment::revision_to_read(context, &query, keys).await?;
-    let (view, found) = match past {
+    let past_revision = moment::revision_to_read(context, &query, keys).await?;
+    let (view, found) = match past_revision {
         None => {
-            let view = context.view_for(Permission::Read, over)?;
+            let view = context.view_for(Permission::Read, scope)?;
             let found = context.read_key(&view, key).await?;
             (view, found)
         }
         Some(revision) => {
-            let view = context.view_at_least(revision, over).await?;
-            let (past, key) = (view.clone().reaching(revision, keys), key.to_owned());
-            (view, context.read_history(move || past.get_at(key.as_bytes(), revision)).await?)
+            let view = context.view_at_least(revision, scope).await?;
+            let history = view.clone().reaching(revision, keys);
+            let key = key.to_owned();
+            (view, context.read_history(move || history.get_at(key.as_bytes(), revision)).await?)
         }
     };
     let Some(value) = found else {
-        let revision = past.unwrap_or_else(|| view.revision());
+        let revision = past_revision.unwrap_or_else(|| view.revision());
         return Err(HttpError::KeyNotFound { revision, age_ms, hint: not_found_hint(head.uri.path(), key) });
     };
+
     let response = match conditions.evaluate(value.revision) {
         Evaluation::Failed => {
-            return Err(
-                Error::PreconditionFailed { current_revision: value.revision, replayed: false }.into()
-            );
+            let current_revision = value.revision;
+            return Err(Error::PreconditionFailed { current_revision, replayed: false }.into());
         }
         Evaluation::NotModified => conditions::not_modified(),
         Evaluation::Send if query.raw || accepts_raw(&head.headers) => raw_response(&value),
         Evaluation::Send => {
             let ttl_ms = leases::remaining_ms_of(context, &view, value.lease);
-            sized_json(&Item::new(key.as_bytes(), &value).with_ttl_ms(ttl_ms), key.len() + value.value.len())?
+            let item = Item::new(key.as_bytes(), &value).with_ttl_ms(ttl_ms);
+            sized_json(&item, key.len() + value.value.len())?
         }
     };
     Ok((Revision(view.revision()), Etag(value.revision), AppliedAge(age_ms), VARY_ACCEPT, response)
@@ -96,10 +103,13 @@ async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, 
 /// Returns a JSON response with `data_bytes` of keys and values. Unlike [`Json`], it allocates the body and
 /// the headers only once.
 fn sized_json(body: &impl Serialize, data_bytes: usize) -> Result<Response, Error> {
+    // These are only capacities: a larger response allocates again.
     const FIELD_BYTES: usize = 160;
     const HEADERS: usize = 9;
+
     let mut bytes = Vec::with_capacity(FIELD_BYTES + data_bytes);
     serde_json::to_writer(&mut bytes, body).map_err(|_| Error::UnexpectedReply)?;
+
     let mut response = Response::new(Body::from(bytes));
     *response.headers_mut() = HeaderMap::with_capacity(HEADERS);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -122,8 +132,8 @@ pub(super) async fn put(
     head: RequestHead,
     body: Body,
 ) -> Result<Response, HttpError> {
+    // Validate the path, the query and the headers first, so that an invalid request is rejected unread.
     let key = &*head.name()?;
-    let dialect = if head.route == Route::RootKey { Dialect::Root } else { Dialect::Full };
     context.check_key(key)?;
     let query = head.query(query::KEY_PUT)?;
     let condition = conditions::for_write(&head.headers)?;
@@ -133,10 +143,13 @@ pub(super) async fn put(
         ));
     }
     let ttl_ms = ttl_parameter(query.ttl.as_deref())?;
+
+    let dialect = if head.route == Route::RootKey { Dialect::Root } else { Dialect::Full };
     let format = body::format(dialect, &head.headers)?;
     let format = if query.raw { format.without_envelope(&head.headers) } else { format };
-    let limits = context.limits();
 
+    // Pass admission control, and read the body. The write counts as in flight until `write` is dropped.
+    let limits = context.limits();
     let admitted = receive::read_write(&context, &head, body, format.body_bytes_max(limits)).await;
     let write = admitted.map_err(|error| match error {
         // Report the size limit on values, which is more useful to the client than the limit on bodies.
@@ -146,7 +159,9 @@ pub(super) async fn put(
         }
         error => error,
     })?;
-    let new = body::value(format, &write.body, context.limits())?;
+    let new = body::value(format, &write.body, limits)?;
+
+    // Authorize and propose the write, and wait until it is applied.
     let put = Put {
         key: Bytes::copy_from_slice(key.as_bytes()),
         value: new.value,
@@ -161,6 +176,7 @@ pub(super) async fn put(
     if let Some(operation) = head.operation() {
         context.audit_batch(operation, done.revision);
     }
+
     let prev = item::previous(query.prev, key.as_bytes(), done.previous.as_ref());
     let response = sized_json(&PutResponse { key, revision: done.revision, prev }, key.len())?;
     Ok((Revision(done.revision), Etag(done.revision), Replayed(replayed), response).into_response())
@@ -192,13 +208,9 @@ pub(super) async fn increment(
     let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
     body::parse::<body::Empty>(&write.body, "empty, with the amount in ?by=N")?;
     let (Incremented { revision, value }, replayed) = write.execute(Operation::Increment(increment)).await?;
-    Ok((
-        Revision(revision),
-        Etag(revision),
-        Replayed(replayed),
-        Json(IncrementAnswer { key, value, revision }),
-    )
-        .into_response())
+
+    let response = IncrementAnswer { key, value, revision };
+    Ok((Revision(revision), Etag(revision), Replayed(replayed), Json(response)).into_response())
 }
 
 /// Handles DELETE of a single key.
@@ -211,9 +223,11 @@ pub(super) async fn delete(
     context.check_key(key)?;
     let query = head.query(query::KEY_DELETE)?;
     let condition = conditions::for_write(&head.headers)?;
+
     let delete = Delete { key: Bytes::copy_from_slice(key.as_bytes()), condition, want_previous: query.prev };
     let (done, replayed) =
         receive::write_without_body::<DeleteDone>(&context, &head, body, Operation::Delete(delete)).await?;
+
     let prev = item::previous(query.prev, key.as_bytes(), done.previous.as_ref());
     let response = DeleteResponse { key, deleted: done.deleted, revision: done.revision, prev };
     Ok((Revision(done.revision), Replayed(replayed), Json(response)).into_response())
@@ -242,6 +256,7 @@ fn raw_response(value: &Value) -> Response {
         Some("") => Some(HeaderValue::from_static("application/octet-stream")),
         Some(content_type) => HeaderValue::from_str(content_type).ok(),
     };
+
     let mut response = Response::new(Body::from(value.value.clone()));
     let headers = response.headers_mut();
     headers.extend(content_type.map(|content_type| (CONTENT_TYPE, content_type)));

@@ -101,13 +101,10 @@ pub(super) async fn revoke(
         Operation::RevokeLease(RevokeLease { lease: number(head.path_parameter())?, keys_max: KEYS_MAX });
     let (ended, replayed) =
         receive::write_without_body::<LeaseRevoked>(&context, &head, body, operation).await?;
+
     context.wait_for_lease_cleanup(ended.lease, ended.revision).await;
-    Ok((
-        Revision(ended.revision),
-        Replayed(replayed),
-        Json(RevokeAnswer { lease: ended.lease, deleted: ended.deleted, revision: ended.revision }),
-    )
-        .into_response())
+    let response = RevokeAnswer { lease: ended.lease, deleted: ended.deleted, revision: ended.revision };
+    Ok((Revision(ended.revision), Replayed(replayed), Json(response)).into_response())
 }
 
 /// Handles `GET /v1/leases/{id}`, which returns a lease and its keys.
@@ -116,25 +113,33 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let lease = number(head.path_parameter())?;
     let age_ms = context.prepare_read(query.consistency, Permission::Anything, Scope::Any).await?;
     let view = context.view_for(Permission::Anything, Scope::Any)?;
-    let no_lease = || Error::NoLease { lease, path: None };
     let caller = context.caller.reauthorized(&view);
     let rights = caller.rights();
+
+    // Another caller's lease looks like a missing one, unless this caller may read all keys.
+    let no_lease = || Error::NoLease { lease, path: None };
     let owner = view.owner_of_lease(lease);
-    let is_own = owner.as_ref().map(|owner| owner == caller.name());
-    let sees_all = rights.check(Permission::Read, ALL).is_ok();
-    let found = view.lease(lease).filter(|_| is_own != Some(false) || sees_all);
-    let found = found.ok_or_else(no_lease)?;
+    let is_foreign = owner.as_ref().is_some_and(|owner| owner != caller.name());
+    if is_foreign && rights.check(Permission::Read, ALL).is_err() {
+        return Err(no_lease().into());
+    }
+    let found = view.lease(lease).ok_or_else(no_lease)?;
+
     // Listing the lease's keys may be slow after very many keys were cleared, because the scan skips each
     // cleared key.
     let mut keys = context.read_history(move || Ok(view.keys_of_lease(lease, LIST_MAX + 1))).await?;
+
+    // A lease without an owner looks like a missing one if it has keys that this caller may not read.
     let may_read = |key: &Bytes| rights.check(Permission::Read, Scope::One(key)).is_ok();
-    if is_own.is_none() && !keys.iter().all(may_read) {
-        // Report "not found": no caller owns the lease, and it has keys that this caller may not read.
+    if owner.is_none() && !keys.iter().all(may_read) {
         return Err(no_lease().into());
     }
+
+    // Even its owner may not be allowed to read every key of a lease.
     let more = keys.len() > LIST_MAX;
     keys.truncate(LIST_MAX);
     keys.retain(may_read);
+
     let keys = keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect();
     let state = LeaseState { keys, more, ..state(&context, &found) };
     Ok((AppliedAge(age_ms), Json(OwnedLease { state, owner })).into_response())
@@ -147,11 +152,15 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<R
         None => 0,
         Some(text) => number(text)?,
     };
+
     let age_ms = context.prepare_read(query.consistency, Permission::Anything, Scope::Any).await?;
     let view = context.view_for(Permission::Anything, Scope::Any)?;
+
+    // One lease beyond the page shows whether there are more.
     let mut found = context.visible_leases(view.clone(), above, LIST_MAX + 1).await?;
     let more = found.len() > LIST_MAX;
     found.truncate(LIST_MAX);
+
     let owned = |lease: &LeaseInfo| OwnedLease {
         state: state(&context, lease),
         owner: view.owner_of_lease(lease.number),
@@ -170,7 +179,7 @@ fn state(context: &RequestContext, lease: &LeaseInfo) -> LeaseState {
     }
 }
 
-/// The remaining time of a key's lease.
+/// Returns the remaining time of a key's lease. A key without a lease has the lease 0.
 pub(super) fn remaining_ms_of(context: &RequestContext, view: &View, lease: u64) -> Option<u64> {
     if lease == 0 {
         return None;
@@ -180,7 +189,7 @@ pub(super) fn remaining_ms_of(context: &RequestContext, view: &View, lease: u64)
 
 /// Parses a lease ID from a request path or query parameter.
 pub(super) fn number(text: &str) -> Result<u64, HttpError> {
-    let valid = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    let number = text.parse().ok().filter(|number| valid && *number > 0);
+    let is_decimal = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let number = text.parse().ok().filter(|number| is_decimal && *number > 0);
     number.ok_or(HttpError::Parameters("invalid lease; expected its decimal number, from 1"))
 }

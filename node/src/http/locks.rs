@@ -48,17 +48,23 @@ pub(super) async fn acquire(
     head.query(&[])?;
     head.reject_conditions()?;
     context.check_key(name)?;
+
     let bytes_max = context.limits().escaped_value_bytes() + body::SMALL_BYTES;
     let write = receive::read_write(&context, &head, body, bytes_max).await?;
     let expected = "{\"ttl\"?: \"10s\", \"wait\"?: \"30s\", \"lease\"?: N, \"key\"?: KEY, \"value\"?: JSON}";
     let request: Acquire = body::parse(&write.body, expected)?;
     let command = AcquireLock { holder: owner(&head)?, ..to_command(&context, name, &request)? };
+
+    // Join the lock's queue.
     let wait = Duration::from_millis(command.wait_ms);
     let is_resumable = write.request_id.is_some();
     let (entry, replayed) = write.execute::<LockQueued>(Operation::AcquireLock(command)).await?;
+
     // Release the write's admission permit before waiting for the lock: lock waiters are limited by the size
     // of the lock queues, not by write admission control.
     drop((request, write));
+
+    // Wait until the request is first in the queue.
     let waiter = LockWaiter {
         context: &context,
         name: Bytes::copy_from_slice(name.as_bytes()),
@@ -72,10 +78,12 @@ pub(super) async fn acquire(
     let client = connection
         .map_or_else(|| Arc::new(Activity::new(context.trace.connection)), |Extension(activity)| activity);
     waiter.acquire(&*client).await?;
+
     let LockQueued { token, lease, ttl_ms, .. } = entry;
     Ok((Replayed(replayed), Json(LockAnswer { name: name.to_owned(), token, lease, ttl_ms })).into_response())
 }
 
+/// Validates a request for a lock, and converts it to a command without a holder.
 fn to_command(context: &RequestContext, name: &str, request: &Acquire) -> Result<AcquireLock, HttpError> {
     let invalid = |why: &str| HttpError::Field(why.to_owned());
     if request.lease.is_some() && request.ttl.is_some() {
@@ -86,6 +94,7 @@ fn to_command(context: &RequestContext, name: &str, request: &Acquire) -> Result
     if request.lease == Some(0) {
         return Err(invalid("`lease` is 0; lease numbers begin at 1"));
     }
+
     let wait_ms_max = if request.lease.is_some() { LEASED_WAIT_MS_MAX } else { WAIT_MS_MAX };
     let wait_ms = match request.wait.as_deref() {
         None => 0,
@@ -95,25 +104,28 @@ fn to_command(context: &RequestContext, name: &str, request: &Acquire) -> Result
             ))
         })?,
     };
-    if let Some(key) = &request.key {
-        context.check_key(key)?;
-    } else if request.value.is_some() {
-        return Err(invalid("`value` needs `key`, the key to write it to"));
-    }
-    let value = request.value.as_ref().map_or("null", |value| value.get());
-    if request.key.is_some() {
-        context.limits().check_value(value.as_bytes(), None).map_err(BodyError::from)?;
-    }
+
+    // The key is set while the lock is held. An empty key stands for none.
+    let (key, value) = match &request.key {
+        None if request.value.is_some() => {
+            return Err(invalid("`value` needs `key`, the key to write it to"));
+        }
+        None => (Bytes::new(), Bytes::new()),
+        Some(key) => {
+            context.check_key(key)?;
+            let value = request.value.as_ref().map_or("null", |value| value.get());
+            context.limits().check_value(value.as_bytes(), None).map_err(BodyError::from)?;
+            (Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(value.as_bytes()))
+        }
+    };
+
     Ok(AcquireLock {
         name: Bytes::copy_from_slice(name.as_bytes()),
         lease: request.lease.unwrap_or_default(),
         ttl_ms: request.ttl.as_deref().map_or(Ok(TTL_MS), ttl_field)?,
         wait_ms,
-        key: request.key.as_ref().map(|key| Bytes::copy_from_slice(key.as_bytes())).unwrap_or_default(),
-        value: match request.key {
-            Some(_) => Bytes::copy_from_slice(value.as_bytes()),
-            None => Bytes::new(),
-        },
+        key,
+        value,
         holder: String::new(),
     })
 }
@@ -143,21 +155,19 @@ pub(super) async fn release(
     let Some(token) = query.token else {
         return Err(HttpError::Parameters("`token` is missing; add the lock's token as ?token=N"));
     };
+
     let release = ReleaseLock { name: Bytes::copy_from_slice(name.as_bytes()), token };
     let (done, replayed) =
         receive::write_without_body::<LockReleased>(&context, &head, body, Operation::ReleaseLock(release))
             .await?;
-    let (released, revision) = (done.released, done.revision);
+    let LockReleased { released, revision, .. } = done;
     if released {
         // A lease that was created for the lock has the lock's token as its ID.
         context.wait_for_lease_cleanup(token, revision).await;
     }
-    Ok((
-        Revision(done.revision),
-        Replayed(replayed),
-        Json(ReleaseAnswer { name: name.to_owned(), released, revision }),
-    )
-        .into_response())
+
+    let response = ReleaseAnswer { name: name.to_owned(), released, revision };
+    Ok((Revision(revision), Replayed(replayed), Json(response)).into_response())
 }
 
 /// Handles `GET /v1/locks/{name}`, which returns one lock.
@@ -165,9 +175,12 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let name = &*head.name()?;
     let query = head.query(query::LOCK_GET)?;
     context.check_key(name)?;
-    let age_ms =
-        context.prepare_read(query.consistency, Permission::Lock, Scope::One(name.as_bytes())).await?;
-    let view = context.view_for(Permission::Lock, Scope::One(name.as_bytes()))?;
+
+    let scope = Scope::One(name.as_bytes());
+    let age_ms = context.prepare_read(query.consistency, Permission::Lock, scope).await?;
+    let view = context.view_for(Permission::Lock, scope)?;
+
+    // The permission on a lock does not cover the key that its holder has set.
     let caller = context.caller.reauthorized(&view);
     let is_shown = |key: &Bytes| !key.is_empty() && caller.check(Permission::Read, Scope::One(key)).is_ok();
     let holder = view.lock(name.as_bytes()).next().map(|entry| Detailed {
@@ -179,6 +192,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
             key: is_shown(&entry.shown.0).then(|| String::from_utf8_lossy(&entry.shown.0).into_owned()),
         },
     });
+
     let waiting = view.lock_length(name.as_bytes()).saturating_sub(1);
     Ok((AppliedAge(age_ms), Json(DetailedLockState { name: name.to_owned(), holder, waiting }))
         .into_response())
@@ -197,24 +211,33 @@ fn details(context: &RequestContext, view: &View, entry: &LockInfo) -> HolderDet
 pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::LOCK_LIST)?;
     let span = KeyInterval::from_prefix(&query.prefix.unwrap_or_default());
-    let may = |caller: &Caller| {
+
+    let check = |caller: &Caller| {
         caller.check(Permission::Read, span.scope()).or_else(|_| caller.check(Permission::Lock, span.scope()))
     };
-    let age_ms = context.prepare_read_if(query.consistency, may).await?;
-    let view = context.view_if(may)?;
-    let above = Bytes::from(query.after.unwrap_or_default());
-    // The prefix itself may be the name of a lock.
-    let first = view.lock(&span.start).next().filter(|_| above < span.start);
-    let mut found = Vec::from_iter(first.map(|holder| (span.start.clone(), holder.token)));
-    found.extend(view.locks_above((&above).max(&span.start), LIST_MAX + 1));
+    let age_ms = context.prepare_read_if(query.consistency, check).await?;
+    let view = context.view_if(check)?;
+
+    // The prefix itself may be the name of a lock, which `locks_above` would skip.
+    let after = Bytes::from(query.after.unwrap_or_default());
+    let mut found = Vec::new();
+    if after < span.start
+        && let Some(holder) = view.lock(&span.start).next()
+    {
+        found.push((span.start.clone(), holder.token));
+    }
+    found.extend(view.locks_above((&after).max(&span.start), LIST_MAX + 1));
+
+    // The search runs past the prefix. Drop those locks first, so that not even `more` reveals them.
     found.retain(|(name, _)| span.contains(name));
     let more = found.len() > LIST_MAX;
     found.truncate(LIST_MAX);
+
     let listed = |(name, token): &(Bytes, u64)| ListedLock {
         held: HeldLock { name: String::from_utf8_lossy(name).into_owned(), token: *token },
         waiting: view.lock_length(name).saturating_sub(1),
         details: view.lock(name).next().map(|entry| details(&context, &view, &entry)).unwrap_or_default(),
     };
-    Ok((AppliedAge(age_ms), Json(DetailedLocksAnswer { locks: found.iter().map(listed).collect(), more }))
-        .into_response())
+    let locks = found.iter().map(listed).collect();
+    Ok((AppliedAge(age_ms), Json(DetailedLocksAnswer { locks, more })).into_response())
 }

@@ -30,7 +30,10 @@ pub(super) async fn observe(State(state): State<RouteState>, mut request: Reques
     let connection = request.extensions().get::<Arc<Activity>>().map(|activity| activity.connection);
     let trace = RequestTrace::start(connection.unwrap_or_default());
     request.extensions_mut().insert(Arc::clone(&trace));
-    let (method, uri) = (request.method().clone(), request.uri().clone());
+
+    // The handler consumes the request, so keep what is needed afterwards.
+    let method = request.method().clone();
+    let uri = request.uri().clone();
     let span = trace.span(method.as_str(), route.label());
     let is_write = !matches!(method, Method::GET | Method::HEAD);
     let challenge = service.basic_challenge(request.headers(), trace.connection);
@@ -51,15 +54,11 @@ pub(super) async fn observe(State(state): State<RouteState>, mut request: Reques
     if let Some(bytes) = response.body().size_hint().exact() {
         trace.sent(bytes);
     } else {
-        let mut meter = StreamMeter::new(&service, &trace);
-        response = response.map(|body| {
-            Body::new(body.map_frame(move |frame| {
-                meter.add(frame.data_ref().map_or(0, |data| data.len()));
-                frame
-            }))
-        });
+        response = metered(response, StreamMeter::new(&service, &trace));
     }
-    let (status, report) = (response.status().as_u16(), error.map(|error| error.report()));
+
+    let status = response.status().as_u16();
+    let report = error.map(|error| error.report());
     service.metrics.observe_http(route, method_label(&method), status, trace.started.elapsed());
     let summary = RequestSummary {
         method: method.as_str(),
@@ -72,6 +71,16 @@ pub(super) async fn observe(State(state): State<RouteState>, mut request: Reques
         response.headers_mut().insert(SERVER_TIMING, timing);
     }
     response
+}
+
+/// Counts the bytes of a streaming response as they are sent.
+fn metered(response: Response, mut meter: StreamMeter) -> Response {
+    response.map(|body| {
+        Body::new(body.map_frame(move |frame| {
+            meter.add(frame.data_ref().map_or(0, |data| data.len()));
+            frame
+        }))
+    })
 }
 
 /// Adds the outcome and headers to an error response, and discards the rest of the request's body.
@@ -91,6 +100,7 @@ async fn finish_error(
     if matches!(*error, HttpError::Service(Error::TooManyConnections)) {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
+
     // Do not wait a second time for a request body that timed out or was cut off.
     if !matches!(*error, HttpError::Body(BodyError::Late { .. } | BodyError::Incomplete))
         && let Some(rest) = unread.and_then(|mut unread| unread.try_recv().ok())
@@ -111,15 +121,10 @@ async fn track_size(
     let (parts, body) = response.into_parts();
     // A body of known size is a single buffer, so collecting it neither waits nor copies.
     let bytes = axum::body::to_bytes(body, usize::MAX).await.map_err(|_| Error::UnexpectedReply)?;
-    Ok(Response::from_parts(
-        parts,
-        Body::from(service.track_response(
-            trace.holder(),
-            bytes,
-            LARGE_BYTES,
-            trace.redeem_reservation() || has_written,
-        )?),
-    ))
+
+    let is_owed = trace.redeem_reservation() || has_written;
+    let tracked = service.track_response(trace.holder(), bytes, LARGE_BYTES, is_owed)?;
+    Ok(Response::from_parts(parts, Body::from(tracked)))
 }
 
 fn method_label(method: &Method) -> metrics::Method {

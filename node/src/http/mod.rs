@@ -4,10 +4,11 @@
 //! In reading order:
 //! - `connection`, `activity`: HTTP/1.1 connections and their timeouts. `relay` sends the bodies of watches.
 //! - `router`, `path`, `middleware`, `extract`: the axum router, its layers and its extractors.
-//! - `kv`, `range`, `folders`, `txn`, `leases`, `locks`, `history`, `watch`, `sessions`, `backup`, `cluster`,
-//!   `access`, `principals`, `health`, `console`: the handlers, one file for each resource.
-//! - [`query`], `conditions`, `expected_cluster`, `request_id`, `receive`, `body`: request parsing.
-//! - `error`, `headers`, `item`, `page`, `sse`: response bodies and headers.
+//! - `kv`, `range`, `folders`, `txn`, `bulk`, `leases`, `locks`, `history`, `undo`, `watch`, `sessions`,
+//!   `backup`, `cluster`, `usage`, `prefixes`, `top`, `access`, `principals`, `health`, `console`: the
+//!   handlers, one file for each resource.
+//! - [`query`], `conditions`, `expected_cluster`, `request_id`, `moment`, `receive`, `body`: request parsing.
+//! - `error`, `headers`, `item`, `page`, `large_read`, `sse`: response bodies and headers.
 //!
 //! Invariants: a request that this module rejects was never proposed. Unsupported parts of a request are
 //! rejected, never ignored, except for the parameters of health checks.

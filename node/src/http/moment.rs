@@ -24,6 +24,7 @@ pub(super) async fn revision_to_read(
     }
 }
 
+/// Returns the revision that was current at a time, with its stamp.
 pub(super) async fn stamp_at(context: &RequestContext, view: View, unix_ms: u64) -> Result<Stamp, HttpError> {
     let oldest = view.compacted_revision();
     let found = context.read_history(move || Ok(timeline::stamp_at(&view, unix_ms)?)).await?;

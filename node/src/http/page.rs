@@ -16,19 +16,22 @@ pub(super) struct Cursor {
 }
 
 impl Cursor {
+    /// Parses the form `REVISION.KEY`, in which the key is in hexadecimal.
     pub(super) fn parse(text: &str) -> Option<Cursor> {
-        let (revision, key) = text.split_once('.')?;
-        let digit = |byte: u8| char::from(byte).to_digit(16);
-        if !key.len().is_multiple_of(2) {
+        let (revision, hex) = text.split_once('.')?;
+        // Check for digits, because `parse` alone would accept a leading `+`.
+        if !revision.bytes().all(|byte| byte.is_ascii_digit()) || !hex.len().is_multiple_of(2) {
             return None;
         }
-        let pairs = key.as_bytes().chunks_exact(2);
+
+        let digit = |byte: u8| char::from(byte).to_digit(16);
+        let pairs = hex.as_bytes().chunks_exact(2);
         let key: Option<Vec<u8>> =
             pairs.map(|pair| Some((digit(pair[0])? * 16 + digit(pair[1])?) as u8)).collect();
-        let is_number = !revision.is_empty() && revision.bytes().all(|byte| byte.is_ascii_digit());
-        Some(Cursor { revision: revision.parse().ok().filter(|_| is_number)?, key: key?.into() })
+        Some(Cursor { revision: revision.parse().ok()?, key: key?.into() })
     }
 
+    /// Returns the form that [`Cursor::parse`] accepts.
     pub(super) fn text(&self) -> String {
         let key: String = self.key.iter().map(|byte| format!("{byte:02x}")).collect();
         format!("{}.{key}", self.revision)

@@ -37,27 +37,47 @@ pub(super) fn normalize<'a>(path: &'a str, query: Option<&str>) -> Cow<'a, str> 
     if rest.is_empty() || rest.len() == path.len() {
         return path.into();
     }
-    if rest.starts_with("ui/") {
-        return path[path.len() - rest.len() - 1..].into(); // In the console's paths, a trailing slash is significant.
+
+    if let Some(below) = rest.strip_prefix("v1/") {
+        return normalize_below_v1(path, below, query);
     }
-    let Some(below) = rest.strip_prefix("v1/") else {
-        let name = rest.strip_suffix('/').unwrap_or(rest);
-        if name.len() < rest.len() || name.contains('%') {
-            let decoded = percent::decode(name).unwrap_or_default();
-            if let Some(name) = RESERVED.into_iter().find(|name| *name == decoded) {
-                return format!("/{name}").into();
-            }
-        }
-        return path[path.len() - rest.len() - 1..].into();
-    };
+
+    // In the console's paths, a trailing slash is significant.
+    if !rest.starts_with("ui/")
+        && let Some(name) = disguised_reserved_name(rest)
+    {
+        return format!("/{name}").into();
+    }
+
+    // Keep exactly one leading slash.
+    path[path.len() - rest.len() - 1..].into()
+}
+
+/// Returns the reserved name that `text` spells with percent-encoding or a trailing slash.
+fn disguised_reserved_name(text: &str) -> Option<&'static str> {
+    let name = text.strip_suffix('/').unwrap_or(text);
+    if name.len() == text.len() && !name.contains('%') {
+        return None;
+    }
+
+    let decoded = percent::decode(name).unwrap_or_default();
+    RESERVED.into_iter().find(|reserved| *reserved == decoded)
+}
+
+/// Normalizes a path whose part after `v1/` is `below`.
+fn normalize_below_v1<'a>(path: &'a str, below: &str, query: Option<&str>) -> Cow<'a, str> {
     let mut below = below.trim_start_matches('/');
     if below == "kv/" && means_range(query) {
         below = "kv";
     }
+
+    // Where a name or an ID follows, a trailing slash is part of it, or shows that it is missing.
     let may_be_named = ["kv/", "locks/", "increment/"].iter().any(|route| below.starts_with(route));
     if !may_be_named && !matches!(below, "leases/" | "cluster/members/") {
         below = below.strip_suffix('/').unwrap_or(below);
     }
+
+    // Only slashes were removed, so a path of the same length is unchanged, and needs no allocation.
     if path.len() == "/v1/".len() + below.len() { path.into() } else { format!("/v1/{below}").into() }
 }
 

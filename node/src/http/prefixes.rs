@@ -25,32 +25,47 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<J
     Ok(Json(Prefixes { prefixes: context.read_history(move || describe(&view, &caller)).await? }))
 }
 
+/// Returns the rules and quotas of the prefixes that the caller may read, in order.
 fn describe(view: &View, caller: &Caller) -> Result<Vec<PrefixStatus>, HistoryError> {
-    let (rules, mut all) = (view.prefix_rules().all(), BTreeMap::<Bytes, PrefixStatus>::new());
-    for (prefix, state) in
-        rules.iter().filter(|(prefix, _)| *prefix == EACH_FOLDER || caller.may_read_prefix(prefix))
-    {
+    let rules = view.prefix_rules().all();
+    let mut all = BTreeMap::<Bytes, PrefixStatus>::new();
+
+    // List the rules. The one for each folder concerns every caller, and its name reveals no keys.
+    for (prefix, state) in rules {
+        if prefix != EACH_FOLDER && !caller.may_read_prefix(prefix) {
+            continue;
+        }
+
         let status = all.entry(prefix.clone()).or_default();
-        (status.max_bytes, status.max_keys) = (state.rule.max_bytes, state.rule.max_keys);
+        status.max_bytes = state.rule.max_bytes;
+        status.max_keys = state.rule.max_keys;
         status.counting = state.uncounted.is_some();
         if let Some(kept) = state.kept {
             let history = view.clone().with_kept_history((Bound::Included(prefix), Bound::Included(prefix)));
-            (status.keep_history, status.kept_bytes) =
-                (state.rule.keep_history_bytes, Some(view.kept_bytes(kept)));
-            (status.oldest_revision, status.oldest_time_ms) = (Some(kept.floor), history.oldest_time_ms()?);
+            status.keep_history = state.rule.keep_history_bytes;
+            status.kept_bytes = Some(view.kept_bytes(kept));
+            status.oldest_revision = Some(kept.floor);
+            status.oldest_time_ms = history.oldest_time_ms()?;
         }
     }
+
+    // Add the use of the quotas, including the folders that only inherit theirs.
     let counts_folders = rules.get(EACH_FOLDER).is_some_and(|state| state.uncounted.is_some());
-    for QuotaUse { prefix, rule, used, .. } in
-        view.quotas().into_iter().filter(|quota| caller.may_read_prefix(&quota.prefix))
-    {
+    for QuotaUse { prefix, rule, used, .. } in view.quotas() {
+        if !caller.may_read_prefix(&prefix) {
+            continue;
+        }
+
         let inherited = rules.get(&prefix).is_none_or(|own| !own.rule.has_quota());
         let status = all.entry(prefix).or_default();
-        (status.max_bytes, status.max_keys) = (rule.max_bytes, rule.max_keys);
-        (status.bytes, status.keys) = (Some(used.bytes.cast_unsigned()), Some(used.keys.cast_unsigned()));
+        status.max_bytes = rule.max_bytes;
+        status.max_keys = rule.max_keys;
+        status.bytes = Some(used.bytes.cast_unsigned());
+        status.keys = Some(used.keys.cast_unsigned());
         status.inherited = inherited;
         status.counting |= inherited && counts_folders;
     }
+
     for (prefix, status) in &mut all {
         status.prefix = String::from_utf8_lossy(prefix).into_owned();
     }
@@ -118,6 +133,7 @@ async fn editable_prefix(context: &RequestContext, head: &RequestHead) -> Result
     let prefix =
         prefix.ok_or(HttpError::Parameters("`prefix` is missing or empty; name one, as in ?prefix=shop/"))?;
     head.reject_conditions()?;
+
     context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
     if context.service.declared_prefixes.load().prefixes.contains(&prefix) {
         let why = "this rule is declared in `security.prefixes`, and the leader would undo any change; edit that value instead";

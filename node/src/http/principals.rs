@@ -22,37 +22,46 @@ struct Holdings {
     leases: u64,
 }
 
-/// What this node's settings let in, besides the stored credentials.
+/// The credentials that this node's settings accept, besides the stored ones.
 struct Admitted {
     has_cluster_key: bool,
     has_local_access: bool,
     certificates: Option<ClientCertificates>,
 }
 
+/// Handles `GET /v1/principals`.
 pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<Json<Principals>, HttpError> {
     let after = head.query(query::PRINCIPALS)?.after.unwrap_or_default();
     context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
-    let (view, now_ms) = (context.view_for(Permission::Admin, ALL)?, context.status().cluster_time_ms);
+    let view = context.view_for(Permission::Admin, ALL)?;
+
+    let now_ms = context.status().cluster_time_ms;
     let admitted = Admitted {
         has_cluster_key: context.service.tls.is_some(),
         has_local_access: context.service.has_local_access(),
         certificates: context.service.client_certificates.clone(),
     };
-    let page = move || {
-        let (mut page, mut entries) = (Principals::default(), 0);
-        for (name, holdings) in names(&view, &admitted, now_ms).into_iter().filter(|(name, _)| *name > after)
-        {
-            if entries >= PAGE_ENTRIES {
-                page.more = true;
-                break;
-            }
-            let principal = describe(view.access(), &admitted, name, &holdings);
-            entries += 1 + principal.allow.len();
-            page.principals.push(principal);
+    Ok(Json(context.read_large(move || page_after(&view, &admitted, now_ms, &after)).await?))
+}
+
+/// Returns a page of the principals whose names sort after `after`.
+fn page_after(view: &View, admitted: &Admitted, now_ms: u64, after: &str) -> Principals {
+    let mut page = Principals::default();
+    let mut entries = 0;
+    for (name, holdings) in names(view, admitted, now_ms) {
+        if name.as_str() <= after {
+            continue;
         }
-        page
-    };
-    Ok(Json(context.read_large(page).await?))
+        if entries >= PAGE_ENTRIES {
+            page.more = true;
+            break;
+        }
+
+        let principal = describe(view.access(), admitted, name, &holdings);
+        entries += 1 + principal.allow.len();
+        page.principals.push(principal);
+    }
+    page
 }
 
 /// Returns every name that has a credential, a role or a lease.
@@ -65,37 +74,25 @@ fn names(view: &View, admitted: &Admitted, now_ms: u64) -> BTreeMap<String, Hold
     let stored = access.users().keys().chain(access.roles().values().flat_map(|role| &role.members)).cloned();
     let mut all: BTreeMap<_, _> =
         built_in.chain(shared).chain(stored).map(|name| (name, Holdings::default())).collect();
+
     for token in access.tokens().values().filter(|token| !token.has_expired(now_ms)) {
         all.entry(token.name.clone()).or_default().tokens += 1;
     }
     for lease in view.leases_above(0, usize::MAX) {
-        all.entry(view.owner_of_lease(lease.number).unwrap_or_else(|| ANONYMOUS.to_owned()))
-            .or_default()
-            .leases += 1;
+        let owner = view.owner_of_lease(lease.number).unwrap_or_else(|| ANONYMOUS.to_owned());
+        all.entry(owner).or_default().leases += 1;
     }
     all
 }
 
+/// Describes one principal.
 fn describe(access: &Access, admitted: &Admitted, name: String, holdings: &Holdings) -> Principal {
-    let (user, rights) = (access.users().get(&name), access.rights_of(&name));
-    let is_account = name.starts_with(KUBERNETES);
-    let has_certificate =
-        admitted.certificates.as_ref().is_some_and(|certificates| match &certificates.principal {
-            Some(shared) => *shared == name,
-            None => !is_account && name != ANONYMOUS && !ADMINISTRATORS.contains(&&name[..]),
-        });
-    let kinds = [
-        (CredentialKind::Nothing, name == ANONYMOUS),
-        (CredentialKind::ClusterKey, name == "root" && admitted.has_cluster_key),
-        (CredentialKind::LocalAccess, name == "local" && admitted.has_local_access),
-        (CredentialKind::ServiceAccount, is_account),
-        (CredentialKind::Token, holdings.tokens > 0),
-        (CredentialKind::Password, user.is_some_and(|user| !user.hash.is_empty())),
-        (CredentialKind::Certificate, has_certificate),
-    ];
+    let rights = access.rights_of(&name);
     let mut principal = Principal::default();
-    principal.credentials = kinds.into_iter().filter(|(_, has)| *has).map(|(kind, _)| kind).collect();
-    (principal.roles, principal.admin) = (rights.roles().to_vec(), rights.is_admin());
+    principal.credentials = credential_kinds(access, admitted, &name, holdings);
+    principal.roles = rights.roles().to_vec();
+    principal.admin = rights.is_admin();
+
     principal.allow = if name.contains('*') {
         // A pattern of service accounts has no values for the placeholders.
         let own = principal.roles.iter().filter_map(|role| access.roles().get(role));
@@ -103,8 +100,37 @@ fn describe(access: &Access, admitted: &Admitted, name: String, holdings: &Holdi
     } else {
         rights.rules().iter().map(roles::write_rule).collect()
     };
-    (principal.tokens, principal.leases) = (holdings.tokens, holdings.leases);
-    principal.shared = user.is_some() && holdings.tokens > 0;
+
+    principal.tokens = holdings.tokens;
+    principal.leases = holdings.leases;
+    principal.shared = access.users().contains_key(&name) && holdings.tokens > 0;
     principal.name = name;
     principal
+}
+
+/// Returns the kinds of credentials with which a caller can authenticate as `name`.
+fn credential_kinds(
+    access: &Access,
+    admitted: &Admitted,
+    name: &str,
+    holdings: &Holdings,
+) -> Vec<CredentialKind> {
+    let has_password = access.users().get(name).is_some_and(|user| !user.hash.is_empty());
+    let is_account = name.starts_with(KUBERNETES);
+    let has_certificate =
+        admitted.certificates.as_ref().is_some_and(|certificates| match &certificates.principal {
+            Some(shared) => shared == name,
+            None => !is_account && name != ANONYMOUS && !ADMINISTRATORS.contains(&name),
+        });
+
+    let kinds = [
+        (CredentialKind::Nothing, name == ANONYMOUS),
+        (CredentialKind::ClusterKey, name == "root" && admitted.has_cluster_key),
+        (CredentialKind::LocalAccess, name == "local" && admitted.has_local_access),
+        (CredentialKind::ServiceAccount, is_account),
+        (CredentialKind::Token, holdings.tokens > 0),
+        (CredentialKind::Password, has_password),
+        (CredentialKind::Certificate, has_certificate),
+    ];
+    kinds.into_iter().filter(|(_, has)| *has).map(|(kind, _)| kind).collect()
 }

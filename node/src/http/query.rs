@@ -271,55 +271,67 @@ pub fn parse(query: Option<&str>, allowed: &[Param]) -> Result<Query, QueryError
     let Some(query) = query else {
         return Ok(parsed);
     };
+
     let mut seen: Vec<Param> = Vec::new();
     for part in query.split('&').filter(|part| !part.is_empty()) {
         let (name, value) = part.split_once('=').unwrap_or((part, ""));
-        let (name, value) = (percent::decode_query(name)?, percent::decode_query(value)?);
+        let name = percent::decode_query(name)?;
+        let value = percent::decode_query(value)?;
+
         let Some(param) = allowed.iter().copied().find(|param| param.name() == name) else {
-            return Err(QueryError::Unknown { name: name.into_owned(), known: known(allowed) });
+            return Err(QueryError::Unknown { name: name.into_owned(), known: describe_allowed(allowed) });
         };
         if seen.contains(&param) {
             return Err(QueryError::Twice { name: param.name() });
         }
         seen.push(param);
+
+        parsed.set(param, value)?;
+    }
+    Ok(parsed)
+}
+
+impl Query {
+    /// Parses the decoded value of one parameter into its field.
+    fn set(&mut self, param: Param, value: Cow<'_, str>) -> Result<(), QueryError> {
         match param {
-            Param::Prev => parsed.prev = flag(param, &value)?,
-            Param::Raw => parsed.raw = flag(param, &value)?,
-            Param::Verbose => parsed.verbose = flag(param, &value)?,
+            Param::Prev => self.prev = flag(param, &value)?,
+            Param::Raw => self.raw = flag(param, &value)?,
+            Param::Verbose => self.verbose = flag(param, &value)?,
             Param::By => {
                 let invalid =
                     |_| QueryError::Value { name: "by", value: value.to_string(), expected: "an integer" };
                 // An unescaped plus sign arrives as a space.
-                parsed.by = Some(value.trim().parse().map_err(invalid)?);
+                self.by = Some(value.trim().parse().map_err(invalid)?);
             }
-            Param::Start => parsed.start = Some(value.into_owned()),
-            Param::End => parsed.end = Some(value.into_owned()),
-            Param::Limit => parsed.limit = Some(number(param, &value)?),
-            Param::Cursor => parsed.cursor = unless_empty(value),
-            Param::Order => parsed.order = order(&value)?,
-            Param::Delimiter => parsed.delimiter = unless_empty(value),
-            Param::Until => parsed.until = Some(number(param, &value)?),
-            Param::KeysOnly => parsed.keys_only = flag(param, &value)?,
-            Param::CountOnly => parsed.count_only = flag(param, &value)?,
-            Param::All => parsed.all = flag(param, &value)?,
-            Param::OneBatch => parsed.one_batch = flag(param, &value)?,
-            Param::Ttl => parsed.ttl = Some(value.into_owned()),
-            Param::Lease if value == "keep" => parsed.keep_lease = true,
-            Param::Lease => parsed.lease = Some(number(param, &value)?),
-            Param::Token => parsed.token = Some(number(param, &value)?),
-            Param::After => parsed.after = unless_empty(value),
-            Param::Name => parsed.name = unless_empty(value),
-            Param::Consistency => parsed.consistency = consistency(&value)?,
-            Param::Revision => parsed.revision = Some(number(param, &value)?),
-            Param::At => parsed.at = Some(moment(param, &value)?),
-            Param::Since => parsed.since = Some(moment(param, &value)?),
-            Param::Key => parsed.key = Some(value.into_owned()),
-            Param::Prefix => parsed.prefix = Some(value.into_owned()),
-            Param::From => parsed.from = Some(number(param, &value)?),
-            Param::Events => parsed.events = Some(events(&value)?),
+            Param::Start => self.start = Some(value.into_owned()),
+            Param::End => self.end = Some(value.into_owned()),
+            Param::Limit => self.limit = Some(number(param, &value)?),
+            Param::Cursor => self.cursor = unless_empty(value),
+            Param::Order => self.order = order(&value)?,
+            Param::Delimiter => self.delimiter = unless_empty(value),
+            Param::Until => self.until = Some(number(param, &value)?),
+            Param::KeysOnly => self.keys_only = flag(param, &value)?,
+            Param::CountOnly => self.count_only = flag(param, &value)?,
+            Param::All => self.all = flag(param, &value)?,
+            Param::OneBatch => self.one_batch = flag(param, &value)?,
+            Param::Ttl => self.ttl = Some(value.into_owned()),
+            Param::Lease if value == "keep" => self.keep_lease = true,
+            Param::Lease => self.lease = Some(number(param, &value)?),
+            Param::Token => self.token = Some(number(param, &value)?),
+            Param::After => self.after = unless_empty(value),
+            Param::Name => self.name = unless_empty(value),
+            Param::Consistency => self.consistency = consistency(&value)?,
+            Param::Revision => self.revision = Some(number(param, &value)?),
+            Param::At => self.at = Some(moment(param, &value)?),
+            Param::Since => self.since = Some(moment(param, &value)?),
+            Param::Key => self.key = Some(value.into_owned()),
+            Param::Prefix => self.prefix = Some(value.into_owned()),
+            Param::From => self.from = Some(number(param, &value)?),
+            Param::Events => self.events = Some(events(&value)?),
         }
+        Ok(())
     }
-    Ok(parsed)
 }
 
 /// Returns whether a health check requests details. Other systems send all kinds of parameters with their
@@ -402,7 +414,7 @@ fn order(value: &str) -> Result<Order, QueryError> {
     }
 }
 
-fn known(allowed: &[Param]) -> String {
+fn describe_allowed(allowed: &[Param]) -> String {
     if allowed.is_empty() {
         return "this endpoint has no parameters".to_owned();
     }

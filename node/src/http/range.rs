@@ -108,66 +108,51 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     within_budget(&context, || read(&context, &head)).await
 }
 
+/// Reads one page of a range: its keys, their count, or one level of their hierarchy.
 async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::RANGE_GET)?;
     conditions::check_without_etag(&head.headers)?;
-    let mut span = KeyInterval::from_query(&query)?;
-    let cursor = match query.cursor.as_deref() {
-        None => None,
-        Some(text) => Some(
-            Cursor::parse(text)
-                .ok_or(HttpError::Parameters("invalid `cursor`; use the one from the previous page"))?,
-        ),
-    };
-    let limit_max = if query.count_only { COUNT_MAX } else { PAGE_ITEMS_MAX };
-    let limit = query.limit.unwrap_or(limit_max);
-    if limit > limit_max {
-        return Err(HttpError::Parameters("`limit` must be 1 to 1000, or 1 to 100000 with `count_only`"));
+    let span = KeyInterval::from_query(&query)?;
+    let cursor = query.cursor.as_deref().map(parse_cursor).transpose()?;
+    let limit = page_limit(&query)?;
+    check_combination(&query)?;
+    if let Some(cursor) = &cursor {
+        check_cursor(cursor, &query, &span)?;
     }
-    if query.count_only && query.keys_only {
-        return Err(HttpError::Parameters("`keys_only` and `count_only` cannot be combined"));
-    }
-    if query.delimiter.is_some() && (query.count_only || query.order == Order::Descending) {
-        return Err(HttpError::Parameters(
-            "`delimiter` cannot be combined with `count_only` or `order=desc`",
-        ));
-    }
-    if cursor.as_ref().zip(query.revision).is_some_and(|(cursor, revision)| cursor.revision != revision) {
-        return Err(HttpError::Parameters("`cursor` belongs to another `revision`"));
-    }
-    if cursor.as_ref().is_some_and(|cursor| !span.contains(&cursor.key)) {
-        return Err(HttpError::Parameters(
-            "`cursor` belongs to another range; repeat the parameters of the previous page",
-        ));
-    }
-    let over = span.scope();
-    let age_ms = context.prepare_read(query.consistency, Permission::Read, over).await?;
-    let at = match &cursor {
+
+    // Every page is authorized for the whole range, and read at the revision of the first page.
+    let scope = span.scope();
+    let age_ms = context.prepare_read(query.consistency, Permission::Read, scope).await?;
+    let wanted_revision = match &cursor {
         Some(cursor) => Some(cursor.revision),
         None => moment::revision_to_read(context, &query, span.bounds()).await?,
     };
-    let view = match at {
-        Some(revision) => context.view_at_least(revision, over).await?.reaching(revision, span.bounds()),
-        None => context.view_for(Permission::Read, over)?,
+    let view = match wanted_revision {
+        Some(revision) => context.view_at_least(revision, scope).await?.reaching(revision, span.bounds()),
+        None => context.view_for(Permission::Read, scope)?,
     };
-    let revision = at.unwrap_or_else(|| view.revision());
-    let mut after = Bound::Included(span.start.clone());
+    let revision = wanted_revision.unwrap_or_else(|| view.revision());
+
+    // The cursor replaces the bound at which the scan begins.
+    let mut start = Bound::Included(span.start);
+    let mut end = span.end;
     if let Some(cursor) = cursor {
         match query.order {
-            Order::Ascending => after = Bound::Excluded(cursor.key),
-            Order::Descending => span.end = Some(cursor.key),
+            Order::Ascending => start = Bound::Excluded(cursor.key),
+            Order::Descending => end = Some(cursor.key),
         }
     }
-    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let level = query
-        .delimiter
-        .map(|delimiter| Level { above: query.prefix.map_or(0, |prefix| prefix.len()), delimiter });
-    let (order, keys_only, count_only, end) = (query.order, query.keys_only, query.count_only, span.end);
+
+    // Scan and serialize on the blocking pool, because a page may have megabytes.
+    let Query { order, keys_only, count_only, delimiter, prefix, .. } = query;
+    let level =
+        delimiter.map(|delimiter| Level { above: prefix.map_or(0, |prefix| prefix.len()), delimiter });
     let read = move || {
-        let start = after.as_ref().map(|key| &key[..]);
+        let start = start.as_ref().map(|key| &key[..]);
         let end = end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
         let values = if keys_only { Values::LeftOut } else { Values::Wanted };
         let scan = Scan { start, end, order, values };
+
         if let Some(level) = level {
             let listing = folders::list(&view, revision, scan, &level, limit)?;
             return Ok(Json(listing.to_json(keys_only, revision)).into_response());
@@ -181,6 +166,48 @@ async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, 
         Ok(Json(PageResponse::new(&page, keys_only, revision)).into_response())
     };
     Ok((Revision(revision), AppliedAge(age_ms), context.read_history(read).await?).into_response())
+}
+
+fn parse_cursor(text: &str) -> Result<Cursor, HttpError> {
+    Cursor::parse(text).ok_or(HttpError::Parameters("invalid `cursor`; use the one from the previous page"))
+}
+
+/// Returns the number of keys that a page may list or count.
+fn page_limit(query: &Query) -> Result<usize, HttpError> {
+    let limit_max = if query.count_only { COUNT_MAX } else { PAGE_ITEMS_MAX };
+    let limit = query.limit.unwrap_or(limit_max);
+    if limit > limit_max {
+        return Err(HttpError::Parameters("`limit` must be 1 to 1000, or 1 to 100000 with `count_only`"));
+    }
+    Ok(usize::try_from(limit).unwrap_or(usize::MAX))
+}
+
+/// Rejects parameters of a range read that exclude each other.
+fn check_combination(query: &Query) -> Result<(), HttpError> {
+    if query.count_only && query.keys_only {
+        return Err(HttpError::Parameters("`keys_only` and `count_only` cannot be combined"));
+    }
+    if query.delimiter.is_some() && (query.count_only || query.order == Order::Descending) {
+        return Err(HttpError::Parameters(
+            "`delimiter` cannot be combined with `count_only` or `order=desc`",
+        ));
+    }
+    Ok(())
+}
+
+/// Rejects a cursor that belongs to another read.
+fn check_cursor(cursor: &Cursor, query: &Query, span: &KeyInterval) -> Result<(), HttpError> {
+    if query.revision.is_some_and(|revision| revision != cursor.revision) {
+        return Err(HttpError::Parameters("`cursor` belongs to another `revision`"));
+    }
+
+    // Only `span` is authorized, so a cursor outside of it would disclose other keys.
+    if !span.contains(&cursor.key) {
+        return Err(HttpError::Parameters(
+            "`cursor` belongs to another range; repeat the parameters of the previous page",
+        ));
+    }
+    Ok(())
 }
 
 #[derive(Serialize)]
@@ -201,7 +228,9 @@ impl PageResponse {
     /// Serializes a page's items one by one, and ends the page early if it grows too large. JSON escaping can
     /// make a value up to six times as long.
     fn new(page: &Page, keys_only: bool, revision: u64) -> PageResponse {
-        let (mut items, mut bytes, mut last) = (Vec::with_capacity(page.items.len()), 0, None);
+        let mut items = Vec::with_capacity(page.items.len());
+        let mut bytes = 0;
+        let mut last = None;
         for (key, value) in &page.items {
             if bytes > PAGE_BYTES_MAX {
                 break;
@@ -213,7 +242,9 @@ impl PageResponse {
             last = Some(key);
             items.push(json);
         }
-        PageResponse { end: PageEnd::new(page.more || items.len() < page.items.len(), last, revision), items }
+
+        let more = page.more || items.len() < page.items.len();
+        PageResponse { items, end: PageEnd::new(more, last, revision) }
     }
 }
 
@@ -234,13 +265,16 @@ pub(super) async fn delete(
         }));
     }
     let span = remaining_range(span, &query)?;
+
     let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
     body::parse::<body::Empty>(&write.body, "empty")?;
 
     // Each batch gets the whole timeout, unless the client has said by when it needs the response.
     let has_client_deadline = head.headers.contains_key(header::TIMEOUT_MS);
-    let (mut rest, mut all_replayed) = (skip_tombstones(&context, span).await?, true);
+    let mut rest = skip_tombstones(&context, span).await?;
+    let mut all_replayed = true;
     let mut response = RangeDeletion::default();
+
     for batch in 0.. {
         let range =
             DeleteRange { start: rest.start.clone(), end: rest.end.clone(), limit: RANGE_DELETE_KEYS };
@@ -251,6 +285,7 @@ pub(super) async fn delete(
         let (done, replayed) = match result {
             Ok(written) => written,
             Err(error) if batch == 0 => return Err(error.into()),
+            // Earlier batches were applied, so the client must not be told that nothing was.
             Err(error) => {
                 tracing::warn!(%error, batch, "a range delete stopped early");
                 let why = "only some of the keys were deleted before an error; send the request again to delete the rest";
@@ -258,7 +293,8 @@ pub(super) async fn delete(
             }
         };
 
-        (response.deleted, response.revision) = (response.deleted + done.deleted, done.revision);
+        response.deleted += done.deleted;
+        response.revision = done.revision;
         if done.deleted > 0 {
             response.revisions.insert(done.revision);
             context.note_revision(done.revision);
@@ -298,10 +334,11 @@ fn remaining_range(span: KeyInterval, query: &Query) -> Result<KeyInterval, Http
 /// many keys before it were deleted. Otherwise applying the deletion would repeat the search, and all writes
 /// would wait for it.
 async fn skip_tombstones(context: &RequestContext, span: KeyInterval) -> Result<KeyInterval, Error> {
-    let over = span.scope();
-    context.authorize(Permission::Write, over).await?;
+    let scope = span.scope();
+    context.authorize(Permission::Write, scope).await?;
     context.confirm_read().await?;
-    let view = context.view_for(Permission::Write, over)?;
+    let view = context.view_for(Permission::Write, scope)?;
+
     let find = move || {
         let end = span.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
         let start = Bound::Included(&span.start[..]);

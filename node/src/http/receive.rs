@@ -94,11 +94,12 @@ pub(super) async fn read_write<'a>(
     limit_bytes: usize,
 ) -> Result<AdmittedWrite<'a>, HttpError> {
     let id_header = request_id::parse(&head.headers)?;
+
+    // Admit the write with at most the size of a small body. The permit grows as more arrives.
     let announced = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
-    let mut permit = context.admit_as(
-        head.route.priority(head.method.as_str()),
-        announced.unwrap_or(usize::MAX).min(limit_bytes).min(SMALL_BYTES),
-    )?;
+    let initial_bytes = announced.unwrap_or(usize::MAX).min(limit_bytes).min(SMALL_BYTES);
+    let mut permit = context.admit_as(head.route.priority(head.method.as_str()), initial_bytes)?;
+
     let body = read(context, body, limit_bytes, |bytes| permit.grow(bytes).map_err(Error::Limit)).await?;
     let request_id =
         id_header.map(|header| header.into_request_id(&head.method, &head.uri, &head.headers, &body));
@@ -138,19 +139,23 @@ async fn read(
     if body.is_end_stream() {
         return Ok(Bytes::new());
     }
+
     let announced = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
     let reading = async {
-        let mut whole = Bytes::new();
+        // A body that arrives in one piece stays in `first`, and is not copied. Several pieces go to
+        // `joined`.
+        let mut first = Bytes::new();
         let mut joined = Vec::new();
         while let Some(frame) = body.frame().await {
             let Ok(data) = frame.map_err(|_| BodyError::Incomplete)?.into_data() else {
                 continue; // skip HTTP trailers
             };
             context.trace.received(data.len());
-            let bytes = whole.len() + joined.len() + data.len();
+            let bytes = first.len() + joined.len() + data.len();
             if bytes > limit_bytes {
                 return Err(BodyError::TooLarge { limit: Limit::BodyBytes, what: "body", limit_bytes }.into());
             }
+
             // Without a `Content-Length`, memory for the body is reserved incrementally, because most bodies
             // are far smaller than the size limit.
             let capacity = announced.filter(|_| bytes > SMALL_BYTES).unwrap_or(bytes.next_power_of_two());
@@ -158,16 +163,18 @@ async fn read(
             if bytes > SMALL_BYTES {
                 reserve(capacity)?;
             }
-            if whole.is_empty() && joined.is_empty() {
-                whole = data; // a body in one piece is not copied
+
+            if first.is_empty() && joined.is_empty() {
+                first = data;
             } else {
                 joined.reserve_exact(capacity - joined.len());
-                joined.extend_from_slice(&std::mem::take(&mut whole));
+                joined.extend_from_slice(&std::mem::take(&mut first));
                 joined.extend_from_slice(&data);
             }
         }
-        Ok(if joined.is_empty() { whole } else { joined.into() })
+        Ok(if joined.is_empty() { first } else { joined.into() })
     };
+
     match timeout_at((context.trace.started + timeout).into(), reading).await {
         Err(_) => Err(BodyError::Late { ms: timeout.as_millis() }.into()),
         Ok(read) => read,
@@ -217,7 +224,10 @@ impl HttpBody for RecoverableBody {
 
 impl Drop for RecoverableBody {
     fn drop(&mut self) {
-        if let Some(unread) = self.unread.take().filter(|_| !self.body.is_end_stream()) {
+        if let Some(unread) = self.unread.take()
+            && !self.body.is_end_stream()
+        {
+            // The receiver is gone if the request has already ended.
             let _ = unread.send(std::mem::take(&mut self.body));
         }
     }
@@ -229,6 +239,7 @@ pub(super) async fn drain(mut body: Body) {
     if body.size_hint().lower() > DRAIN_BYTES {
         return;
     }
+
     let draining = async {
         let mut drained: u64 = 0;
         while let Some(Ok(frame)) = body.frame().await {

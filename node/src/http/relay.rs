@@ -12,6 +12,7 @@ use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, stream};
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::Poll;
@@ -78,7 +79,8 @@ pub(super) async fn send(stream: &mut ClientStream, handover: Handover, write_ti
     let Handover { mut body, is_chunked } = handover;
     let mut scratch = [0; 64];
     loop {
-        let (written, has_ended) = tokio::select! {
+        // Wait for the next frames. Reading meanwhile detects that the client has disconnected.
+        let (data, has_ended) = tokio::select! {
             biased;
             gathered = gather(&mut body) => gathered,
             read = stream.read(&mut scratch) => match read {
@@ -86,29 +88,36 @@ pub(super) async fn send(stream: &mut ClientStream, handover: Handover, write_ti
                 Ok(_) => continue, // ignore further input from the client
             },
         };
-        let writing = async {
-            if !written.is_empty() && is_chunked {
-                let size = format!("{:x}\r\n", written.len());
-                let mut chunk = Buf::chain(size.as_bytes(), written).chain(&b"\r\n"[..]);
-                stream.write_all_buf(&mut chunk).await?;
-            } else {
-                stream.write_all(&written).await?;
-            }
-            if has_ended {
-                if is_chunked {
-                    stream.write_all(b"0\r\n\r\n").await?;
-                }
-                stream.shutdown().await?;
-            }
-            stream.flush().await?; // flush, because TLS may buffer the last record
-            std::io::Result::Ok(())
-        };
+
         // A client that stops reading is disconnected, and can resume its watch from the last event that it
         // received.
-        if !matches!(timeout(write_timeout, writing).await, Ok(Ok(()))) || has_ended {
+        let written = timeout(write_timeout, write(stream, data, is_chunked, has_ended)).await;
+        if !matches!(written, Ok(Ok(()))) || has_ended {
             return;
         }
     }
+}
+
+/// Writes a part of a body. After the last part, also ends the body and shuts the connection down.
+async fn write(stream: &mut ClientStream, data: Bytes, is_chunked: bool, is_last: bool) -> io::Result<()> {
+    // An empty chunk would end the body.
+    if !data.is_empty() && is_chunked {
+        let size = format!("{:x}\r\n", data.len());
+        let mut chunk = Buf::chain(size.as_bytes(), data).chain(&b"\r\n"[..]);
+        stream.write_all_buf(&mut chunk).await?;
+    } else {
+        stream.write_all(&data).await?;
+    }
+
+    if is_last {
+        if is_chunked {
+            stream.write_all(b"0\r\n\r\n").await?;
+        }
+        stream.shutdown().await?;
+    }
+
+    // TLS may buffer the last record.
+    stream.flush().await
 }
 
 /// Waits for the next body frame and joins it with all further frames that are ready. Also returns whether
@@ -131,7 +140,8 @@ async fn gather(body: &mut BodyDataStream) -> (Bytes, bool) {
         Poll::Ready(false)
     })
     .await;
+
     // A single frame is not copied, because other watchers may share it.
-    let written = if ready.len() == 1 { ready.swap_remove(0) } else { ready.concat().into() };
-    (written, has_ended)
+    let data = if ready.len() == 1 { ready.swap_remove(0) } else { ready.concat().into() };
+    (data, has_ended)
 }

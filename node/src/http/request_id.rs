@@ -7,7 +7,7 @@
 
 use balsa_store::command::{IdempotencyKey, RequestId, SessionRequest};
 use bytes::Bytes;
-use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use hyper::{Method, Uri};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -61,30 +61,43 @@ pub(super) enum RequestIdHeader {
 pub(super) fn parse(headers: &HeaderMap) -> Result<Option<RequestIdHeader>, RequestIdError> {
     let mut keys = headers.get_all(KEY).iter();
     let mut sessions = headers.get_all(SESSION).iter();
-    let (key, session) = (keys.next(), sessions.next());
-    if keys.next().is_some() || sessions.next().is_some() || (key.is_some() && session.is_some()) {
+    let key = keys.next();
+    let session = sessions.next();
+    if keys.next().is_some() || sessions.next().is_some() {
         return Err(RequestIdError::MoreThanOne);
     }
-    if let Some(key) = key {
-        let bytes = key.as_bytes();
-        let valid = (1..=KEY_BYTES_MAX).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic);
-        let text = key.to_str().ok().filter(|_| valid).ok_or(RequestIdError::Key)?;
-        return Ok(Some(RequestIdHeader::Key(text.to_owned())));
+
+    match (key, session) {
+        (None, None) => Ok(None),
+        (Some(key), None) => parse_key(key).map(Some),
+        (None, Some(session)) => parse_session(session).map(Some),
+        (Some(_), Some(_)) => Err(RequestIdError::MoreThanOne),
     }
-    let Some(session) = session else {
-        return Ok(None);
-    };
-    let text = session.to_str().map_err(|_| RequestIdError::Session)?;
-    let mut numbers = text.split(':').map(number);
-    let (Some(Some(session)), Some(Some(sequence)), Some(Some(lowest_unfinished)), None) =
-        (numbers.next(), numbers.next(), numbers.next(), numbers.next())
-    else {
-        return Err(RequestIdError::Session);
-    };
-    if !(1..=sequence).contains(&lowest_unfinished) {
+}
+
+fn parse_key(value: &HeaderValue) -> Result<RequestIdHeader, RequestIdError> {
+    let bytes = value.as_bytes();
+    if !(1..=KEY_BYTES_MAX).contains(&bytes.len()) || !bytes.iter().all(u8::is_ascii_graphic) {
+        return Err(RequestIdError::Key);
+    }
+
+    let text = value.to_str().map_err(|_| RequestIdError::Key)?;
+    Ok(RequestIdHeader::Key(text.to_owned()))
+}
+
+/// Parses the form `NUMBER:SEQ:LOWEST_UNFINISHED`.
+fn parse_session(value: &HeaderValue) -> Result<RequestIdHeader, RequestIdError> {
+    let text = value.to_str().map_err(|_| RequestIdError::Session)?;
+    let mut parts = text.split(':');
+    let mut next_number = || parts.next().and_then(number).ok_or(RequestIdError::Session);
+    let session = next_number()?;
+    let sequence = next_number()?;
+    let lowest_unfinished = next_number()?;
+
+    if parts.next().is_some() || !(1..=sequence).contains(&lowest_unfinished) {
         return Err(RequestIdError::Session);
     }
-    Ok(Some(RequestIdHeader::Session { session, sequence, lowest_unfinished }))
+    Ok(RequestIdHeader::Session { session, sequence, lowest_unfinished })
 }
 
 /// Rejects `Idempotency-Key` and `Balsa-Session` on a request whose response is not recorded, because a retry
@@ -123,6 +136,7 @@ impl RequestIdHeader {
 fn fingerprint(method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Bytes {
     let header = |name| headers.get(name).map_or(&b""[..], |value| value.as_bytes());
     let target = uri.path_and_query().map_or("", |target| target.as_str());
+
     let mut hash = Xxh3::new();
     for part in [
         method.as_str().as_bytes(),
@@ -147,7 +161,6 @@ fn number(text: &str) -> Option<u64> {
 mod tests {
     use super::*;
     use hyper::Request;
-    use hyper::header::HeaderValue;
     use hyper::http::request::Parts;
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {

@@ -5,8 +5,8 @@ use super::extract::{RequestHead, RouteState};
 use super::headers::StatusHeaders;
 use super::path::{self, RESERVED};
 use super::{
-    access, backup, bulk, cluster, console, health, history, kv, leases, locks, middleware, range, sessions,
-    top, txn, undo, usage, watch,
+    access, backup, bulk, cluster, console, health, history, kv, leases, locks, middleware, prefixes,
+    principals, range, sessions, top, txn, undo, usage, watch,
 };
 use crate::routes::Route;
 use crate::service::{Error, RequestContext, Service};
@@ -53,6 +53,7 @@ impl HttpApi {
             .map_request(path::normalize_request)
             .map_response(|response| self.add_common_headers(response))
             .service(self.router.clone());
+
         let request = request.map(Body::new);
         let Ok(response) = if self.service.console.origins.allow(request.headers()) {
             Box::pin(ServiceBuilder::new().layer(cors()).service(stack).oneshot(request)).await
@@ -71,7 +72,9 @@ impl HttpApi {
         if self.service.is_stopping() {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        let (status, revision) = (self.service.handle.status(), self.service.view().revision());
+
+        let status = self.service.handle.status();
+        let revision = self.service.view().revision();
         let cached = self.status_headers.load();
         if cached.matches(&status) {
             cached.add_to(headers, revision);
@@ -93,6 +96,7 @@ fn cors() -> CorsLayer {
         .max_age(Duration::from_secs(600))
 }
 
+/// Builds the router from the table of routes.
 fn router(service: &Arc<Service>) -> Router {
     let endpoint = |route, handlers: MethodRouter<RouteState>| -> MethodRouter {
         let state = RouteState { service: Arc::clone(service), route };
@@ -101,6 +105,7 @@ fn router(service: &Arc<Service>) -> Router {
         handlers.with_state(state.clone()).layer(from_fn_with_state(state, middleware::observe))
     };
     let unknown = || endpoint(Route::Nothing, any(not_found));
+
     let mut router = Router::new();
     for &route in Route::ALL {
         let Some(handlers) = handlers(route) else { continue };
@@ -110,6 +115,8 @@ fn router(service: &Arc<Service>) -> Router {
             router = router.route(alias, methods.clone());
         }
         router = router.route(&route.pattern(), methods);
+
+        // A path whose variable part is empty gets an error of its own.
         let (before, after) = route.around_variable();
         router = match route {
             Route::KvKey | Route::Increment | Route::Lock => {
@@ -121,6 +128,7 @@ fn router(service: &Arc<Service>) -> Router {
             _ => router,
         };
     }
+
     router.route("/v1", unknown()).fallback_service(unknown())
 }
 
@@ -156,10 +164,8 @@ fn handlers(route: Route) -> Option<MethodRouter<RouteState>> {
         Route::Promote => post(cluster::promote),
         Route::TransferLeadership => post(cluster::transfer_leadership),
         Route::Whoami => get(access::whoami),
-        Route::Prefixes => {
-            get(super::prefixes::list).put(super::prefixes::put).delete(super::prefixes::delete)
-        }
-        Route::Principals => get(super::principals::list),
+        Route::Prefixes => get(prefixes::list).put(prefixes::put).delete(prefixes::delete),
+        Route::Principals => get(principals::list),
         Route::Roles => get(access::list_roles),
         Route::Role => get(access::get_role).put(access::put_role).delete(access::delete_role),
         Route::Tokens => get(access::list_tokens).post(access::new_token).delete(access::revoke_tokens),
@@ -194,7 +200,7 @@ async fn name_missing(context: RequestContext, head: RequestHead) -> HttpError {
 /// Rejects an unknown path, and suggests the right one.
 async fn not_found(_: RequestContext, head: RequestHead) -> HttpError {
     let key = head.uri.path().trim_start_matches('/');
-    reserved_name(&head).unwrap_or(HttpError::NoSuchRoute(if key.is_empty() {
+    let advice = if key.is_empty() {
         "there is nothing at this path; for keys, use /{key} or /v1/kv/{key}, for the cluster /v1/cluster"
     } else if key.starts_with("v1/") && key.ends_with('/') {
         "there is nothing at this path: add the name or ID after the last slash, or remove the slash"
@@ -202,7 +208,8 @@ async fn not_found(_: RequestContext, head: RequestHead) -> HttpError {
         "there is nothing at this path; /openapi.json lists all paths"
     } else {
         "keys at the root cannot contain slashes; use /v1/kv/{key}"
-    }))
+    };
+    reserved_name(&head).unwrap_or(HttpError::NoSuchRoute(advice))
 }
 
 /// Returns an error if the request would write a key at `/{key}` whose name is reserved.

@@ -19,12 +19,8 @@ pub(super) async fn open(
 ) -> Result<Response, HttpError> {
     head.query(&[])?;
     head.reject_conditions()?;
-    let (opened, replayed) = receive::write_without_body::<SessionOpened>(
-        &context,
-        &head,
-        body,
-        Operation::OpenSession(OpenSession {}),
-    )
-    .await?;
+    let operation = Operation::OpenSession(OpenSession {});
+    let (opened, replayed) =
+        receive::write_without_body::<SessionOpened>(&context, &head, body, operation).await?;
     Ok((Replayed(replayed), Json(SessionAnswer { session: opened.session })).into_response())
 }

@@ -38,28 +38,33 @@ impl Iterator for Frames {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let written = written(self.events.as_slice().first()?, self.with_prev);
+        let encoded = cached_encoding(self.events.as_slice().first()?, self.with_prev);
+
+        // A client resumes after the last `id` that it has seen, so an earlier one could make it miss the
+        // rest of the revision.
         let has_id = self.ends_revision && self.events.len() == 1;
-        let start = if has_id { self.offset } else { self.offset.max(id_bytes(&written)) };
-        let end = written.len().min(start + FRAME_BYTES);
+        let start = if has_id { self.offset } else { self.offset.max(id_bytes(&encoded)) };
+        let end = encoded.len().min(start + FRAME_BYTES);
+
         self.offset = end;
-        if end == written.len() {
+        if end == encoded.len() {
             self.events.next();
             self.offset = 0;
         }
-        Some(written.slice(start..end))
+        Some(encoded.slice(start..end))
     }
 }
 
 /// Encodes the events of a revision in advance, so that [`Frames`] finds them cached.
 pub(super) fn pre_encode(revision: &Revision, with_prev: bool) {
     for event in &revision.events {
-        written(event, with_prev);
+        cached_encoding(event, with_prev);
     }
 }
 
-fn written(event: &Event, with_prev: bool) -> Bytes {
-    event.written(with_prev, |event| write(event, with_prev))
+/// Returns the encoding of an event that all watchers share.
+fn cached_encoding(event: &Event, with_prev: bool) -> Bytes {
+    event.written(with_prev, |event| encode_change(event, with_prev))
 }
 
 /// Encodes a `progress` event, which tells the watcher that it has received everything up to `revision`.
@@ -101,8 +106,10 @@ struct DeleteEvent<'a> {
     prev: Previous<'a>,
 }
 
-fn write(event: &Event, with_prev: bool) -> Bytes {
-    let (key, revision) = (&event.key, event.revision);
+/// Encodes a `put` or `delete` event.
+fn encode_change(event: &Event, with_prev: bool) -> Bytes {
+    let key = &event.key;
+    let revision = event.revision;
     let prev = item::previous(with_prev, key, event.prev.as_ref().and_then(Option::as_ref));
     match &event.what {
         EventKind::Put(value) => {
@@ -118,6 +125,7 @@ fn write(event: &Event, with_prev: bool) -> Bytes {
 fn encode(id: Option<u64>, name: &str, data: &impl Serialize) -> Bytes {
     let json =
         serde_json::to_vec(data).expect("structs of strings, numbers and parsed JSON always serialize");
+
     let mut out = Vec::with_capacity(json.len() + 64);
     if let Some(id) = id {
         out.extend_from_slice(format!("id: {id}\n").as_bytes());
@@ -133,8 +141,8 @@ fn encode(id: Option<u64>, name: &str, data: &impl Serialize) -> Bytes {
 }
 
 /// Returns the length of an encoded event's first line, which holds its `id`.
-fn id_bytes(written: &[u8]) -> usize {
-    written.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1)
+fn id_bytes(encoded: &[u8]) -> usize {
+    encoded.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1)
 }
 
 #[cfg(test)]

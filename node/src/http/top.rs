@@ -15,7 +15,9 @@ use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The number of callers, and of prefixes, in a response.
 const ROWS_MAX: usize = 100;
+/// How long another member may take to report its traffic.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the traffic that this node has served.
@@ -35,18 +37,24 @@ pub(super) async fn cluster(
 ) -> Result<Json<TopAnswer>, HttpError> {
     head.query(&[])?;
     context.authorize(Permission::Admin, ALL).await?;
+
     let status = context.status();
     let others: Vec<_> = status.members.iter().filter(|member| Some(member.id) != status.node).collect();
     let reports =
         join_all(others.iter().map(|member| fetch(&context, member.id.to_string(), &member.client_address)))
             .await;
-    let (mut rows, mut missing) = (context.service.traffic().traffic, Vec::new());
+
+    let mut rows = context.service.traffic().traffic;
+    let mut missing = Vec::new();
     for (member, report) in others.iter().zip(reports) {
         match report {
             Ok(report) => rows.extend(report),
             Err(why) => missing.push(format!("the traffic of slot {} is missing: {why}", member.slot)),
         }
     }
+
+    // A sum keeps the names of its first row. Ranking the pairs of caller and prefix first makes that each
+    // caller's heaviest prefix, and each prefix's heaviest caller.
     let pairs = totals(&rows, usize::MAX, |row| (&row.caller, &row.address, &row.prefix));
     Ok(Json(TopAnswer {
         callers: totals(&pairs, ROWS_MAX, |row| (&row.caller, &row.address)),
@@ -76,6 +84,7 @@ fn totals<'a, K: Ord>(rows: &'a [Traffic], limit: usize, group: impl Fn(&'a Traf
             .and_modify(|sum| sum.per_second.add(&row.per_second, 1.0))
             .or_insert_with(|| row.clone());
     }
+
     let mut sums: Vec<Traffic> = sums.into_values().collect();
     sums.sort_by(|one, other| other.per_second.weight().total_cmp(&one.per_second.weight()));
     sums.truncate(limit);

@@ -58,6 +58,7 @@ pub(super) async fn post(
     head.reject_conditions()?;
     let limits = context.limits();
     let write = receive::read_write(&context, &head, body, body_bytes_max(limits)).await?;
+
     let parts: RawTxn =
         body::parse(&write.body, "{\"if\"?: [CONDITION], \"then\"?: [OPERATION], \"else\"?: [OPERATION]}")?;
     let txn = parse_txn(&context, &parts)?;
@@ -72,6 +73,8 @@ pub(super) async fn post(
     }
     txn.check().map_err(rejected)?;
     check_ranges(&txn).map_err(rejected)?;
+
+    // Only a transaction that changes nothing can run again if its response has to wait for memory.
     if txn.changes() {
         run(&context, &head, &write, &txn).await
     } else {
@@ -79,6 +82,7 @@ pub(super) async fn post(
     }
 }
 
+/// Executes a transaction, and builds its response.
 async fn run(
     context: &RequestContext,
     head: &RequestHead,
@@ -92,6 +96,7 @@ async fn run(
     if let Some(operation) = head.operation().filter(|_| done.succeeded && !only_reads) {
         context.audit_batch(operation, done.revision);
     }
+
     let branch = if done.succeeded { &txn.then } else { &txn.otherwise };
     let results = done.results.iter().zip(branch).map(|(result, op)| op_result(result, op)).collect();
     let response = TxnResponse { succeeded: done.succeeded, revision: done.revision, results };
@@ -110,6 +115,7 @@ fn check_values(txn: &Txn, limits: &Limits) -> Result<(), BodyError> {
     let size = |value: &[u8], is_json: bool| if is_json { unescaped_len(value) } else { value.len() };
     let mut bytes = 0;
     let mut limit_bytes = limits.value_bytes;
+
     for condition in &txn.conditions {
         if let Some(TxnTest::Value(compared)) = &condition.test {
             bytes += size(&compared.value, compared.json);
@@ -121,6 +127,7 @@ fn check_values(txn: &Txn, limits: &Limits) -> Result<(), BodyError> {
             limit_bytes = limit_bytes.max(limits.value_bytes_for(put.content_type.as_deref()));
         }
     }
+
     if bytes > limit_bytes {
         return Err(BodyError::TooLarge { limit: Limit::ValueBytes, what: "sum of all values", limit_bytes });
     }
@@ -154,16 +161,17 @@ fn parse_txn(context: &RequestContext, parts: &RawTxn) -> Result<Txn, HttpError>
     let mut txn = Txn::default();
     for (at, part) in parts.conditions.iter().enumerate() {
         let path = format!("/if/{at}");
-        txn.conditions
-            .push(parse_condition(context, parse_part(&path, part)?).map_err(|why| at_path(&path, why))?);
+        let condition = parse_condition(context, parse_part(&path, part)?);
+        txn.conditions.push(condition.map_err(|why| at_path(&path, why))?);
     }
-    for (branch, from, to) in
+
+    for (branch, raw_ops, ops) in
         [("then", &parts.then, &mut txn.then), ("else", &parts.otherwise, &mut txn.otherwise)]
     {
-        for (at, part) in from.iter().enumerate() {
+        for (at, part) in raw_ops.iter().enumerate() {
             let path = format!("/{branch}/{at}");
             let kind = parse_operation(context, parse_op(&path, part)?).map_err(|why| at_path(&path, why))?;
-            to.push(TxnOp { kind: Some(kind) });
+            ops.push(TxnOp { kind: Some(kind) });
         }
     }
     Ok(txn)
@@ -178,22 +186,28 @@ fn parse_part<T: DeserializeOwned>(path: &str, part: &RawValue) -> Result<T, Htt
     })
 }
 
+/// Parses the JSON of one operation.
 fn parse_op(path: &str, part: &RawValue) -> Result<Op, HttpError> {
-    serde_json::from_str(part.get()).or_else(|_| {
-        let named: BTreeMap<String, Box<RawValue>> = serde_json::from_str(part.get()).unwrap_or_default();
-        let mut named = named.iter();
-        if let (Some((name, part)), None) = (named.next(), named.next()) {
-            let below = format!("{path}/{name}");
-            match &name[..] {
-                "get" | "delete" => drop(parse_part::<KeyOp>(&below, part)?),
-                "put" => drop(parse_part::<PutOp>(&below, part)?),
-                "range" => drop(parse_part::<RangeOp>(&below, part)?),
-                _ => {}
-            }
+    if let Ok(op) = serde_json::from_str(part.get()) {
+        return Ok(op);
+    }
+
+    // The operation is invalid. If it names a known kind, parse that alone for an error with a longer path.
+    let fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(part.get()).unwrap_or_default();
+    if fields.len() == 1
+        && let Some((name, part)) = fields.first_key_value()
+    {
+        let below = format!("{path}/{name}");
+        match &name[..] {
+            "get" | "delete" => drop(parse_part::<KeyOp>(&below, part)?),
+            "put" => drop(parse_part::<PutOp>(&below, part)?),
+            "range" => drop(parse_part::<RangeOp>(&below, part)?),
+            _ => {}
         }
-        let why = "an operation must be an object with one of `get`, `put`, `delete` and `range`, such as {\"get\":{\"key\":KEY}}";
-        Err(at_path(path, invalid("", why)))
-    })
+    }
+
+    let why = "an operation must be an object with one of `get`, `put`, `delete` and `range`, such as {\"get\":{\"key\":KEY}}";
+    Err(at_path(path, invalid("", why)))
 }
 
 /// An invalid condition, operation or field of a transaction: its JSON path relative to its parent, and the
@@ -213,18 +227,26 @@ fn parse_key(context: &RequestContext, below: &str, key: &str) -> Result<Bytes, 
     Ok(Bytes::copy_from_slice(key.as_bytes()))
 }
 
+/// Validates a condition on a lock or a key, and converts it to its form in the log.
 fn parse_condition(context: &RequestContext, condition: Condition) -> Result<TxnCondition, Invalid> {
     let Condition { key, revision, version, value, value_base64, exists, lock, token } = condition;
+
     if let Some(name) = lock {
-        let others = revision.is_some() || version.is_some() || value.is_some() || value_base64.is_some();
+        let has_key_fields = key.is_some()
+            || revision.is_some()
+            || version.is_some()
+            || value.is_some()
+            || value_base64.is_some()
+            || exists.is_some();
         return match token {
-            Some(token) if key.is_none() && exists.is_none() && !others => Ok(TxnCondition {
+            Some(token) if !has_key_fields => Ok(TxnCondition {
                 subject: parse_key(context, "/lock", &name)?,
                 test: Some(TxnTest::Lock(token)),
             }),
             _ => Err(invalid("", "a condition on a lock must have `lock` and `token`, and nothing else")),
         };
     }
+
     let Some(name) = key else { return Err(invalid("", "`key` or `lock` is missing")) };
     let raw = match value_base64 {
         Some(text) => Some(base64::decode(&text).ok_or_else(|| invalid("/value_base64", "invalid base64"))?),
@@ -232,6 +254,8 @@ fn parse_condition(context: &RequestContext, condition: Condition) -> Result<Txn
     };
     let json =
         value.map(|value| TxnValue { value: Bytes::copy_from_slice(value.get().as_bytes()), json: true });
+
+    // `token` belongs to a lock, and is listed only so that it is rejected.
     let tests = [
         revision.map(TxnTest::Revision),
         version.map(TxnTest::Version),
@@ -252,6 +276,7 @@ fn parse_condition(context: &RequestContext, condition: Condition) -> Result<Txn
     }
 }
 
+/// Validates an operation, and converts it to its form in the log.
 fn parse_operation(context: &RequestContext, op: Op) -> Result<TxnOpKind, Invalid> {
     Ok(match op {
         Op::Get(get) => TxnOpKind::Get(parse_key(context, "/get/key", &get.key)?),
@@ -272,21 +297,22 @@ fn parse_operation(context: &RequestContext, op: Op) -> Result<TxnOpKind, Invali
     })
 }
 
+/// Validates a put, and converts it to its form in the log.
 pub(super) fn parse_put(context: &RequestContext, put: PutOp) -> Result<TxnPut, Invalid> {
-    let name = parse_key(context, "/put/key", &put.key)?;
+    let key = parse_key(context, "/put/key", &put.key)?;
+
     let (value, content_type) = match (put.value, put.value_base64, put.content_type) {
         (Some(value), None, None) => (Bytes::copy_from_slice(value.get().as_bytes()), None),
         (None, Some(text), content_type) => {
             let raw = base64::decode(&text).ok_or_else(|| invalid("/put/value_base64", "invalid base64"))?;
             let content_type = content_type.unwrap_or_else(|| "application/octet-stream".to_owned());
-            if body::is_storable_type(&content_type) {
-                (raw.into(), Some(content_type))
-            } else {
+            if !body::is_storable_type(&content_type) {
                 return Err(invalid(
                     "/put/content_type",
                     "it must have at most 255 visible ASCII characters and not be JSON; for JSON, use `value`",
                 ));
             }
+            (raw.into(), Some(content_type))
         }
         _ => {
             return Err(invalid(
@@ -295,12 +321,13 @@ pub(super) fn parse_put(context: &RequestContext, put: PutOp) -> Result<TxnPut, 
             ));
         }
     };
+
     let size = context.limits().check_value(&value, content_type.as_deref());
     size.map_err(|error| invalid("/put/value", error.to_string()))?;
     if put.lease == Some(0) {
         return Err(invalid("/put/lease", "lease numbers begin at 1"));
     }
-    Ok(TxnPut { key: name, value, content_type, lease: put.lease.unwrap_or_default() })
+    Ok(TxnPut { key, value, content_type, lease: put.lease.unwrap_or_default() })
 }
 
 #[derive(Serialize)]

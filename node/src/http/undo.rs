@@ -23,11 +23,14 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// A validated request.
 struct Undo {
     revisions: Revisions,
+    /// With `revision`, the one revision whose keys this request reverts.
     only: Option<u64>,
     span: KeyInterval,
     is_one_key: bool,
     include_leased: bool,
+    /// Whether this is the undo's first batch.
     is_first: bool,
+    /// The position at which this batch begins.
     from: RevertPosition,
     /// In a dry run, the space that the earlier batches would have taken.
     planned_bytes: u64,
@@ -35,6 +38,7 @@ struct Undo {
     all_or_nothing: bool,
 }
 
+/// Handles `POST /v1/undo`.
 pub(super) async fn post(
     context: RequestContext,
     head: RequestHead,
@@ -45,65 +49,92 @@ pub(super) async fn post(
     let write = receive::read_write(&context, &head, body, BODY_BYTES_MAX).await?;
     let expected = r#"{"revisions": "2-4,7", "prefix"?: PREFIX, "cursor"?: CURSOR, "dry_run"?: true}"#;
     let undo = Arc::new(Undo::new(&context, body::parse(&write.body, expected)?)?);
+
+    let response =
+        if undo.dry_run { preview(&context, &undo).await? } else { execute(&context, &write, &undo).await? };
+    Ok(Json(response))
+}
+
+/// Plans a batch, and checks its permissions, quotas and space without writing it.
+async fn preview(context: &RequestContext, undo: &Arc<Undo>) -> Result<RevertAnswer, Error> {
+    let (mut batch, mut response) = plan(context, undo).await?;
+    let space_check = check_space(context, undo, &batch);
+
+    // A missing permission is only predicted, so that a reader can see what an undo would do.
+    if let Some(operation) = batch.write.take() {
+        match context.check_write(&operation).await {
+            Err(Error::Access(denied)) => response.denied = Some(denial(&denied)),
+            Err(error) => return Err(error),
+            Ok(()) => response.quotas = context.quota_effects(operation).await?,
+        }
+    }
+    space_check?;
+
+    response.writes = Some(batch.changes);
+    Ok(describe(&batch, undo.planned_bytes + batch.stored_bytes, response))
+}
+
+/// Plans a batch and writes it with compare-and-swap. After a conflict, plans it again.
+async fn execute(
+    context: &RequestContext,
+    write: &receive::AdmittedWrite<'_>,
+    undo: &Arc<Undo>,
+) -> Result<RevertAnswer, Error> {
     let mut written = Revisions::default();
     // Each conflict removes a key from the write, and only earlier attempts can be replayed, so this loop
     // ends.
     for attempt in 0.. {
-        let (mut batch, mut response) = plan(&context, &undo).await?;
-        let has_room = check_space(&context, &undo, &batch);
-        if undo.dry_run {
-            if let Some(operation) = batch.write.take() {
-                match context.check_write(&operation).await {
-                    Err(Error::Access(denied)) => response.denied = Some(denial(&denied)),
-                    Err(error) => return Err(error.into()),
-                    Ok(()) => response.quotas = context.quota_effects(operation).await?,
-                }
-            }
-            has_room?;
-            response.writes = Some(batch.changes);
-            return Ok(Json(describe(&batch, undo.planned_bytes + batch.stored_bytes, response)));
-        }
-        has_room?;
+        let (mut batch, mut response) = plan(context, undo).await?;
+        check_space(context, undo, &batch)?;
+
         let is_left_alone = |action| matches!(action, RevertAction::ChangedSince | RevertAction::Leased);
         let is_incomplete =
             undo.all_or_nothing && batch.keys.iter().any(|(_, action)| is_left_alone(*action));
         if is_incomplete {
             batch.write = None;
         }
+
         // Even without a write, a retry must learn what its earlier attempts have written.
         let operation =
             batch.write.take().or_else(|| write.request_id.is_some().then(|| Operation::Txn(Txn::default())));
         if let Some(operation) = operation {
-            let needs = batch.next.as_ref().map(|next| next.oldest).filter(|oldest| *oldest > 0);
-            let (result, replayed) = write.execute_part(attempt, operation, needs).await?;
+            // Automatic compaction spares the history that the remaining batches need.
+            let oldest_needed = batch.next.as_ref().map(|next| next.oldest).filter(|oldest| *oldest > 0);
+            let (result, replayed) = write.execute_part(attempt, operation, oldest_needed).await?;
             let revision = match result {
                 CommandResult::Txn(done) if done.succeeded => {
                     (!done.results.is_empty()).then_some(done.revision)
                 }
                 CommandResult::Put(done) => Some(done.revision),
+                // A key has changed since the batch was planned.
                 CommandResult::Txn(_) | CommandResult::PreconditionFailed(_) => continue,
-                other => return Err(Error::from_reply(other, replayed).into()),
+                other => return Err(Error::from_reply(other, replayed)),
             };
+
             if let Some(revision) = revision {
                 written.insert(revision);
                 context.audit_batch("undo", revision);
                 response.revision = revision;
             }
+
+            // The result belongs to an earlier attempt, so this plan has not been written.
             if replayed {
                 continue;
             }
         }
+
         // If an earlier attempt has written the batch, the keys have changed only afterwards.
         if is_incomplete && written.is_empty() {
-            return Err(Error::KeysChanged { replayed: false }.into());
+            return Err(Error::KeysChanged { replayed: false });
         }
         response.revisions = written;
-        return Ok(Json(describe(&batch, 0, response)));
+        return Ok(describe(&batch, 0, response));
     }
-    Err(Error::UnexpectedReply.into())
+    Err(Error::UnexpectedReply)
 }
 
 impl Undo {
+    /// Validates a request.
     fn new(context: &RequestContext, request: RevertRequest) -> Result<Undo, HttpError> {
         let RevertRequest {
             mut revisions,
@@ -118,7 +149,12 @@ impl Undo {
             ..
         } = request;
         let invalid = |why: &str| Err(HttpError::Field(why.to_owned()));
-        if revisions.is_empty() == only.is_none() || only.is_none() && !along_with.is_empty() {
+
+        let is_valid_selection = match only {
+            Some(_) => revisions.is_empty(),
+            None => !revisions.is_empty() && along_with.is_empty(),
+        };
+        if !is_valid_selection {
             return invalid("use either `revisions`, or `revision` and `along_with`");
         }
         if only == Some(0) || along_with.contains(&0) {
@@ -126,6 +162,7 @@ impl Undo {
         }
         let earlier = along_with.into_iter().filter(|other| Some(*other) < only);
         revisions.extend(earlier.chain(only).map(|revision| revision..=revision));
+
         let span = match &key {
             Some(_) if !prefix.is_empty() => return invalid("use either `key` or `prefix`"),
             Some(key) => {
@@ -134,23 +171,27 @@ impl Undo {
             }
             None => KeyInterval::from_prefix(&prefix),
         };
+
+        // Only `span` is authorized, so a cursor with a key outside of it would disclose other keys.
+        let belongs_to_request = |from: &RevertPosition| {
+            (from.oldest == 0 || revisions.contains(from.oldest))
+                && revisions.contains(from.revision)
+                && (from.key.is_empty() || span.contains(&from.key))
+        };
         let (from, planned_bytes) = match &cursor {
             None => Default::default(),
             Some(text) => parse_cursor(text)
-                .filter(|(from, _)| from.oldest == 0 || revisions.contains(from.oldest))
-                .filter(|(from, _)| {
-                    revisions.contains(from.revision) && (from.key.is_empty() || span.contains(&from.key))
-                })
+                .filter(|(from, _)| belongs_to_request(from))
                 .ok_or(HttpError::Parameters("invalid `cursor`; use the one from the previous response"))?,
         };
-        let (is_one_key, is_first) = (key.is_some(), cursor.is_none());
+
         Ok(Undo {
             revisions,
             only,
             span,
-            is_one_key,
+            is_one_key: key.is_some(),
             include_leased,
-            is_first,
+            is_first: cursor.is_none(),
             from,
             planned_bytes,
             dry_run,
@@ -167,20 +208,21 @@ impl Undo {
 /// determine.
 async fn plan(context: &RequestContext, undo: &Arc<Undo>) -> Result<(RevertBatch, RevertAnswer), Error> {
     context.prepare_read(Consistency::Linearizable, Permission::Read, undo.scope()).await?;
-    let (view, undo) = (
-        context.view_for(Permission::Read, undo.scope())?.with_kept_history(undo.span.bounds()),
-        Arc::clone(undo),
-    );
-    let (last, newest) = (undo.revisions.last().unwrap_or_default(), view.revision());
+    let view = context.view_for(Permission::Read, undo.scope())?.with_kept_history(undo.span.bounds());
+
+    let last = undo.revisions.last().unwrap_or_default();
+    let newest = view.revision();
     if last > newest {
         return Err(Error::FutureRevision { wanted: last, newest });
     }
+
+    let undo = Arc::clone(undo);
     let read = move || {
-        let (revisions, keys) = (undo.revisions.ranges(), undo.span.bounds());
-        let batch = view.plan_revert(
-            Revert { revisions, only: undo.only, keys, include_leased: undo.include_leased },
-            &undo.from,
-        )?;
+        let revisions = undo.revisions.ranges();
+        let keys = undo.span.bounds();
+        let revert = Revert { revisions, only: undo.only, keys, include_leased: undo.include_leased };
+        let batch = view.plan_revert(revert, &undo.from)?;
+
         let mut response = RevertAnswer::default();
         response.revision = newest;
         if undo.is_first && !undo.is_one_key {
@@ -199,6 +241,7 @@ fn check_space(context: &RequestContext, undo: &Undo, batch: &RevertBatch) -> Re
     if batch.stored_bytes == 0 {
         return Ok(());
     }
+
     let oldest = undo.revisions.ranges().first().map_or(0, |first| first.start().saturating_sub(1));
     let space = context.service.space_above(oldest);
     // A running undo may use the reserve, because other writers have taken space since its dry run.
@@ -208,17 +251,21 @@ fn check_space(context: &RequestContext, undo: &Undo, batch: &RevertBatch) -> Re
     });
 
     let has_several_batches = !undo.is_first || batch.next.is_some();
-    let problem = if has_several_batches && undo.planned_bytes.saturating_add(batch.stored_bytes) > free_bytes
-    {
-        format!(
+    let needed_bytes = undo.planned_bytes.saturating_add(batch.stored_bytes);
+    if has_several_batches && needed_bytes > free_bytes {
+        let why = format!(
             "the undo needs more than the {free_bytes} bytes that the store can safely take; raise quota_bytes or add disk space"
-        )
-    } else if let Some(why) = context.status().storage_full.clone().filter(|_| undo.dry_run) {
-        why
-    } else {
-        return Ok(());
-    };
-    Err(WriteError::StorageFull { why: problem }.into())
+        );
+        return Err(WriteError::StorageFull { why }.into());
+    }
+
+    // In a real run, the engine decides whether a full store takes the write.
+    if undo.dry_run
+        && let Some(why) = context.status().storage_full.clone()
+    {
+        return Err(WriteError::StorageFull { why }.into());
+    }
+    Ok(())
 }
 
 /// Adds the keys and the cursor to `response`.
@@ -226,6 +273,7 @@ fn describe(batch: &RevertBatch, planned_bytes: u64, mut response: RevertAnswer)
     response.cursor = batch.next.as_ref().map(|RevertPosition { oldest, revision, key }| {
         format!("{oldest}.{planned_bytes}.{}", Cursor { revision: *revision, key: key.clone() }.text())
     });
+
     for (key, action) in &batch.keys {
         let list = match *action {
             RevertAction::Put => &mut response.put,

@@ -18,15 +18,20 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+/// The number of folders that are tracked. Beyond it, the smaller half is evicted.
 const FOLDERS_MAX: usize = 10_000;
+/// The number of keys or changes that one step of the scan reads.
 const PAGE_ROWS: usize = 2_000;
+/// The approximate size of one step of the scan, in bytes.
 const PAGE_BYTES: usize = 4 << 20;
 
+/// Handles `GET /v1/usage`.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Json<UsageAnswer>, HttpError> {
     let span = KeyInterval::from_prefix(&head.query(query::USAGE)?.prefix.unwrap_or_default());
     context.prepare_read(Consistency::Linearizable, Permission::Read, span.scope()).await?;
     let read = context.start_long_read().await?;
     let view = context.view_for(Permission::Read, span.scope())?.with_kept_history(span.bounds());
+
     let mut survey = Survey {
         read,
         view,
@@ -40,15 +45,20 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Js
     if survey.more {
         // The first scan has picked the largest folders, but may have evicted a part of their sums.
         survey.is_closed = true;
-        survey.folders.values_mut().chain([&mut survey.total]).for_each(|sums| *sums = Sums::default());
+        survey.total = Sums::default();
+        for sums in survey.folders.values_mut() {
+            *sums = Sums::default();
+        }
         survey.scan().await?;
     }
+
     let mut folders: Vec<Usage> = survey.folders.iter().map(|(prefix, sums)| sums.to_wire(prefix)).collect();
     folders.sort_by_key(|folder| Reverse(folder.bytes + folder.history_bytes));
     let total = survey.total.to_wire(&survey.span.start);
     Ok(Json(UsageAnswer { revision: survey.view.revision(), total, folders, more: survey.more }))
 }
 
+/// A scan of a prefix, with the sums so far.
 struct Survey {
     read: LongRead,
     view: View,
@@ -77,6 +87,7 @@ struct Size {
 }
 
 impl Survey {
+    /// Adds up the current values, and then the retained ones.
     async fn scan(&mut self) -> Result<(), Error> {
         self.add_keys(self.view.revision(), |sums| &mut sums.current).await?;
         self.add_keys(self.view.compacted_revision(), |sums| &mut sums.retained).await?;
@@ -90,6 +101,7 @@ impl Survey {
         self.more = true;
     }
 
+    /// Adds the keys at a revision to the size that `to` selects.
     async fn add_keys(&mut self, revision: u64, to: fn(&mut Sums) -> &mut Size) -> Result<(), Error> {
         let mut from = Bound::Included(self.span.start.clone());
         loop {
@@ -99,12 +111,16 @@ impl Survey {
                     view.page_at(revision, Scan { values: Values::Lengths, ..scan }, PAGE_ROWS, PAGE_BYTES)
                 })
                 .await?;
-            page.items.iter().for_each(|(key, value)| self.add(key, &value.value, to));
+            for (key, value) in &page.items {
+                self.add(key, &value.value, to);
+            }
+
             let Some((last, _)) = page.items.last().filter(|_| page.more) else { return Ok(()) };
             from = Bound::Excluded(last.clone());
         }
     }
 
+    /// Adds the values that were put since the oldest revision to the retained ones.
     async fn add_puts(&mut self) -> Result<(), Error> {
         let mut after = self.view.compacted_revision();
         while after < self.view.revision() {
@@ -125,20 +141,25 @@ impl Survey {
         &self,
         read: impl FnOnce(&View, &KeyInterval) -> Result<T, HistoryError> + Send + 'static,
     ) -> Result<T, Error> {
-        let (view, span) = (self.view.clone(), self.span.clone());
+        let view = self.view.clone();
+        let span = self.span.clone();
         Ok(self.read.run(move || read(&view, &span)).await??)
     }
 
+    /// Adds one value to its folder and to the total.
     fn add(&mut self, key: &Bytes, value: &Bytes, to: fn(&mut Sums) -> &mut Size) {
         // A leading slash belongs to the folder that follows, as in `/registry/`.
         let slash = (self.span.start.len().max(1)..key.len()).find(|at| key[*at] == b'/');
         let name = &key[..slash.map_or(self.span.start.len(), |at| at + 1)];
+
         if !self.is_closed && !self.folders.contains_key(name) {
             if self.folders.len() == FOLDERS_MAX {
                 self.evict_smaller_half();
             }
             self.folders.insert(name.to_vec(), Sums::default());
         }
+
+        // The second scan has no sums for an evicted folder.
         for sums in self.folders.get_mut(name).into_iter().chain([&mut self.total]) {
             to(sums).values += 1;
             to(sums).bytes += (key.len() + value.len()) as u64;

@@ -43,6 +43,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     }
 }
 
+/// Registers a watch, and returns the response that streams its events.
 async fn open(context: &RequestContext, head: &RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::WATCH)?;
     conditions::check_without_etag(&head.headers)?;
@@ -50,6 +51,7 @@ async fn open(context: &RequestContext, head: &RequestHead) -> Result<Response, 
     let keys = interval(&filter.keys);
     context.authorize(Permission::Read, keys.scope()).await?;
     let last_id = last_event_id(&head.headers)?;
+
     let options = WatchOptions {
         without_quorum: WithoutQuorum::End,
         sends_events: true,
@@ -57,20 +59,22 @@ async fn open(context: &RequestContext, head: &RequestHead) -> Result<Response, 
         prepare: |revision, filter| sse::pre_encode(revision, filter.prev),
     };
     let mut watch = context.watch(filter, options).map_err(Error::from)?;
+
     // The first progress event claims that the watch is up to date, so a quorum has to confirm the revision.
     context.confirm_read().await?;
     let view = context.view_for(Permission::Read, keys.scope())?;
     let newest = view.revision();
-    let after = match (query.from.map(|from| from - 1), last_id) {
-        (None, None) => newest,
-        (from, last_id) => from.max(last_id).unwrap_or(newest),
-    };
+
+    // A client that reconnects repeats its `from`, so the later of the two positions counts.
+    let after = query.from.map(|from| from - 1).max(last_id).unwrap_or(newest);
+    // Only a watch with an end reaches kept history.
     let oldest =
         if query.until.is_some() { view.with_kept_history(keys.bounds()) } else { view }.compacted_revision();
     if after < oldest {
         return Err(HttpError::EventsCompacted { oldest });
     }
     watch.skip_to(after);
+
     let last_id_sent = after.min(newest);
     let frames = sse::Frames::default();
     let stream = EventStream { watch, keys, with_prev: query.prev, last_id_sent, has_ended: false, frames };
@@ -80,7 +84,7 @@ async fn open(context: &RequestContext, head: &RequestHead) -> Result<Response, 
     Ok((Revision(newest), headers, Extension(Relayed), body).into_response())
 }
 
-/// Whether the request comes from an `EventSource`, in a browser or a library.
+/// Returns whether the request comes from an `EventSource`, in a browser or a library.
 fn is_event_source(headers: &HeaderMap) -> bool {
     let accepts = |accept: &str| accept.to_ascii_lowercase().contains(sse::CONTENT_TYPE);
     headers.get_all(ACCEPT).iter().any(|accept| accept.to_str().is_ok_and(accepts))
@@ -92,6 +96,7 @@ pub(super) fn retry_later(why: &str) -> Response {
     ([(CONTENT_TYPE, sse::CONTENT_TYPE)], sse::retry_later(why)).into_response()
 }
 
+/// Returns the keys and the kinds of events that a query selects.
 fn filter(context: &RequestContext, query: &Query) -> Result<Filter, HttpError> {
     let keys = match (&query.key, &query.prefix) {
         (Some(key), None) => {
@@ -110,6 +115,7 @@ fn filter(context: &RequestContext, query: &Query) -> Result<Filter, HttpError> 
             ));
         }
     };
+
     let (puts, deletes) = match query.events {
         None => (true, true),
         Some(query::Events::Puts) => (true, false),
@@ -160,12 +166,14 @@ impl EventStream {
             if let Some(frame) = self.frames.next() {
                 return Some((frame, self));
             }
+            // Free the sent revision's list of events before waiting.
             self.frames = sse::Frames::default();
             if self.has_ended {
                 return None;
             }
-            let last = match self.watch.next(|caller| caller.check(Permission::Read, self.keys.scope())).await
-            {
+
+            let update = self.watch.next(|caller| caller.check(Permission::Read, self.keys.scope())).await;
+            let last_frame = match update {
                 Update::Events(revision) => {
                     if revision.is_last {
                         self.last_id_sent = revision.revision;
@@ -174,6 +182,8 @@ impl EventStream {
                     self.frames = sse::Frames::new(revision, self.with_prev);
                     continue;
                 }
+                // An `id` must never go back, or a client that reconnects would get events twice. A
+                // comment still shows that the stream is alive.
                 Update::Progress(reached) if reached < self.last_id_sent => {
                     return Some((sse::comment(""), self));
                 }
@@ -189,8 +199,9 @@ impl EventStream {
                 }
                 Update::Ended(Ending::Failed(_)) => sse::comment("cannot read history"),
             };
+
             self.has_ended = true;
-            return Some((last, self));
+            return Some((last_frame, self));
         }
     }
 }
