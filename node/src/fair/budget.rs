@@ -138,7 +138,8 @@ impl Budget {
     /// charged amount.
     pub(crate) fn dominant(&self) -> Option<(String, usize)> {
         let (holder, name) = self.0.dominant.lock().clone()?;
-        let (held, limit) = (self.held_by_principal(holder), self.limit());
+        let held = self.held_by_principal(holder);
+        let limit = self.limit();
         (held > limit / 2 && self.used() >= limit - limit / 5).then_some((name, held))
     }
 
@@ -151,8 +152,12 @@ impl Budget {
     }
 }
 
+/// Adds `amount` to each share of a holder. Shares that hold nothing have no entry.
 fn charge(charged: &mut HashMap<Share, usize>, holder: Holder, amount: usize) {
-    for share in holder.shares().into_iter().filter(|_| amount > 0) {
+    if amount == 0 {
+        return;
+    }
+    for share in holder.shares() {
         *charged.entry(share).or_default() += amount;
     }
 }
@@ -164,31 +169,47 @@ impl Claim {
 
     /// Adds to the claim, and returns whether the budget allowed that.
     pub(crate) fn grow(&mut self, more: usize) -> bool {
-        let (shared, limit) = (&self.budget.0, self.budget.limit());
+        let shared = &self.budget.0;
+        let limit = self.budget.limit();
         let before = shared.used.fetch_add(more, Relaxed);
-        let after = before.saturating_add(more);
-        if after > limit / UNCHARGED_DIVISOR {
+
+        // While little is in use, shares do not matter, and the claim needs no lock.
+        if before.saturating_add(more) > limit / UNCHARGED_DIVISOR {
             let mut charged = self.budget.charged();
-            let [connection, client, principal] =
-                self.holder.shares().map(|share| charged.get(&share).map_or(0, |held| held - self.charged));
-            let is_allowed = if client <= limit / LIGHT_CLIENT_DIVISOR && self.amount + more <= limit {
-                after <= limit.saturating_add(limit / RESERVE_DIVISOR)
-            } else {
-                after <= limit
-                    && !(shared.has_connection_shares && connection / CONNECTION_TO_FREE > limit - before)
-            };
-            let free = limit.saturating_add(2 * (limit / RESERVE_DIVISOR)).saturating_sub(after);
-            let is_light_principal =
-                after > limit && principal + self.amount + more <= PRINCIPAL_TO_FREE * free;
-            if !is_allowed && !is_light_principal {
+            if !self.may_grow(&charged, limit, before, more) {
                 shared.used.fetch_sub(more, Relaxed);
                 return false;
             }
             charge(&mut charged, self.holder, more);
             self.charged += more;
         }
+
         self.amount += more;
         true
+    }
+
+    /// Returns whether the limit and the holder's shares allow `more`, if `before` is in use without it.
+    fn may_grow(&self, charged: &HashMap<Share, usize>, limit: usize, before: usize, more: usize) -> bool {
+        let after = before.saturating_add(more);
+        let reserve = limit / RESERVE_DIVISOR;
+        // These are the amounts that the holder has in its other claims.
+        let [connection, client, principal] =
+            self.holder.shares().map(|share| charged.get(&share).map_or(0, |held| held - self.charged));
+
+        // A light client may use the first reserve. Any other stops at the limit, or at its connection's
+        // share.
+        let is_light_client = client <= limit / LIGHT_CLIENT_DIVISOR && self.amount + more <= limit;
+        let fits = if is_light_client {
+            after <= limit.saturating_add(reserve)
+        } else {
+            let has_shares = self.budget.0.has_connection_shares;
+            after <= limit && !(has_shares && connection / CONNECTION_TO_FREE > limit - before)
+        };
+
+        // Beyond the limit, a light principal may use both reserves.
+        let free = limit.saturating_add(2 * reserve).saturating_sub(after);
+        let is_light_principal = after > limit && principal + self.amount + more <= PRINCIPAL_TO_FREE * free;
+        fits || is_light_principal
     }
 }
 
@@ -211,6 +232,7 @@ impl Drop for Attribution {
     }
 }
 
+/// Subtracts `amount` from a share, and removes the share if nothing is left.
 fn release(charged: &mut HashMap<Share, usize>, share: Share, amount: usize) {
     if let Some(held) = charged.remove(&share).filter(|held| *held > amount) {
         charged.insert(share, held - amount);

@@ -13,7 +13,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 #[derive(Debug)]
 pub(crate) struct FairSemaphore {
     common: Arc<Semaphore>,
+    /// The number of permits, all of which one principal may hold.
     total: usize,
+    /// The number of permits of one client or connection.
     share: usize,
     shares: Mutex<HashMap<Share, Weak<Semaphore>>>,
     /// Cloned by each request that waits for other clients.
@@ -53,11 +55,14 @@ impl FairSemaphore {
             semaphore.acquire_owned().await.expect("the semaphore is never closed")
         };
         let [connection, client, principal] = self.shares_of(holder);
-        let (connection, client) = (acquire(connection).await, acquire(client).await);
+        let connection = acquire(connection).await;
+        let client = acquire(client).await;
+
+        // So far, the request has waited only for its own client, which does not count as contention.
         let _waiting = contends.then(|| Arc::clone(&self.waiting));
-        FairPermit {
-            _permits: [connection, client, acquire(principal).await, acquire(Arc::clone(&self.common)).await],
-        }
+        let principal = acquire(principal).await;
+        let common = acquire(Arc::clone(&self.common)).await;
+        FairPermit { _permits: [connection, client, principal, common] }
     }
 
     /// Returns a permit if one is available now.
@@ -74,9 +79,12 @@ impl FairSemaphore {
         Arc::strong_count(&self.waiting) > 1
     }
 
+    /// Returns the semaphores of the holder's connection, client and principal. Each lives while it is in
+    /// use.
     fn shares_of(&self, holder: Holder) -> [Arc<Semaphore>; 3] {
         let mut shares = self.shares.lock();
         holder.shares().map(|share| {
+            // Drop the unused entries only when the map would otherwise grow.
             if shares.len() == shares.capacity() {
                 shares.retain(|_, semaphore| semaphore.strong_count() > 0);
             }

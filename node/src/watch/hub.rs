@@ -171,10 +171,12 @@ impl Hub {
         let claim = shared.budget.claim(holder, 1).ok_or(RegisterError::Full { watchers_max })?;
         shared.watchers.fetch_add(1, Ordering::SeqCst);
         shared.metrics.watchers.inc();
+
         let interest = shared.interests.add(&filter);
         let mut head = shared.head.subscribe();
         let endings = head.borrow_and_update().endings;
         let registration = Registration { shared, filter, interest, head, endings, _claim: claim };
+
         // Read the watch hub's cancellation count (`endings`) before checking whether the hub is closed. If
         // the hub closes after this check, its final cancellation still reaches this watcher.
         if *registration.shared.is_closed.borrow() {
@@ -265,6 +267,15 @@ fn pace(woken: usize) -> Duration {
     if pace < PACE_LEAST { Duration::ZERO } else { pace }
 }
 
+/// The facts about the store that concern all watchers, whichever keys they watch.
+#[derive(Default)]
+struct StoreCondition {
+    is_damaged: bool,
+    /// The index of the last log entry that changed roles or tokens, or `None` before the first check.
+    access_changed_at: Option<u64>,
+}
+
+/// A ReadIndex in progress, which confirms the watchers' progress.
 type Proof = Pin<Box<dyn Future<Output = Result<(), ReadError>> + Send>>;
 
 impl Shared {
@@ -272,6 +283,7 @@ impl Shared {
         self.reader.load().view()
     }
 
+    /// Runs the hub's thread until the hub is closed. It sleeps while there are no watchers.
     async fn run(self: Arc<Shared>, handle: Handle) {
         let mut closed = self.is_closed.subscribe();
         let mut feed = Feed::default();
@@ -296,35 +308,32 @@ impl Shared {
         handle: &Handle,
         closed: &mut watch::Receiver<bool>,
     ) -> Result<(), EndReason> {
+        // The ring buffer was not filled while there were no watchers, so skip to the current revision.
         let listener = self.published.listen();
         feed.restart(&self.view(), &self.interests);
         self.head.send_modify(|head| head.newest = feed.head());
+
         let interval = self.config.progress_interval;
         let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + interval, interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut proof: Option<Proof> = None;
-        let mut was_damaged = false;
-        let mut access_changed_at = None;
+        let mut seen = StoreCondition::default();
         let mut due = tokio::time::Instant::now();
+
         while self.watchers.load(Ordering::SeqCst) > 0 {
+            // Listen before reading the store, so that no new state is missed.
             let mut published = pin!(listener.next());
             published.as_mut().enable();
+
+            // Deliver the new changes, unless the pause after the previous batch is still running.
             let is_due = due <= tokio::time::Instant::now();
             if is_due {
-                // A damaged store gets no new changes, so its watchers must move to another node.
-                let is_damaged = self.view().damage().is_some();
-                if is_damaged && !was_damaged {
-                    self.end_all(EndReason::Damaged);
-                }
-                was_damaged = is_damaged;
-                // Idle watchers also have to notice that they have lost their permission.
-                let changed_at = Some(self.reader.load().access_changed_at());
-                self.head.send_if_modified(|_| {
-                    std::mem::replace(&mut access_changed_at, changed_at) != changed_at
-                });
+                self.announce_condition(&mut seen);
                 let woken = self.follow(feed)?;
                 due = tokio::time::Instant::now() + pace(woken);
             }
+
+            // Wait for the next batch, and meanwhile confirm the progress periodically.
             tokio::select! {
                 () = async {
                     if is_due {
@@ -340,20 +349,37 @@ impl Shared {
                 _ = closed.changed() => return Ok(()),
                 _ = ticks.tick() => {
                     if proof.is_none() {
-                        let (handle, deadline) = (handle.clone(), Instant::now() + self.config.progress_timeout);
+                        let handle = handle.clone();
+                        let deadline = Instant::now() + self.config.progress_timeout;
                         proof = Some(Box::pin(async move { handle.confirm_read(deadline).await }));
                     }
                 }
-                proven = async { match proof.as_mut() {
+                result = async { match proof.as_mut() {
                     Some(proof) => proof.await,
                     None => std::future::pending().await,
                 } } => {
                     proof = None;
-                    self.proven(feed, proven)?;
+                    self.finish_proof(feed, result)?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Tells all watchers if the store has become damaged, or if roles or tokens have changed since `seen`.
+    fn announce_condition(&self, seen: &mut StoreCondition) {
+        // A damaged store gets no new changes, so its watchers must move to another node.
+        let is_damaged = self.view().damage().is_some();
+        if is_damaged && !seen.is_damaged {
+            self.end_all(EndReason::Damaged);
+        }
+        seen.is_damaged = is_damaged;
+
+        // Idle watchers also have to notice that they have lost their permission.
+        let changed_at = Some(self.reader.load().access_changed_at());
+        let has_changed = seen.access_changed_at != changed_at;
+        seen.access_changed_at = changed_at;
+        self.head.send_if_modified(|_| has_changed);
     }
 
     /// Copies the store's newly published changes into the ring buffer, and wakes the watchers that match
@@ -364,6 +390,7 @@ impl Shared {
         // unwatched.
         let view = self.view();
         let mut woken = 0;
+
         loop {
             let fed = match feed.follow(&self.ring, &view, &self.interests) {
                 Ok(FeedResult::Nothing) => {
@@ -381,12 +408,16 @@ impl Shared {
                     return Err(EndReason::Unreadable);
                 }
             };
+
+            // Publish the new head. All watchers wake only to skip ahead, before the ring buffer overtakes
+            // them or after a gap.
             let newest = feed.head();
             let wake_all = feed.is_half_replaced() || fed == FeedResult::Gap;
             self.head.send_if_modified(|head| {
                 head.newest = newest;
                 wake_all
             });
+
             if fed == FeedResult::News
                 && let Some(batch) = self.ring.get(newest.seq)
             {
@@ -397,8 +428,8 @@ impl Shared {
 
     /// Handles the result of the ReadIndex that confirms the watchers' progress. Returns an error if no watch
     /// can continue.
-    fn proven(&self, feed: &mut Feed, proven: Result<(), ReadError>) -> Result<(), EndReason> {
-        match proven {
+    fn finish_proof(&self, feed: &mut Feed, result: Result<(), ReadError>) -> Result<(), EndReason> {
+        match result {
             Ok(()) => {
                 self.follow(feed)?;
                 self.head.send_modify(|head| {

@@ -31,14 +31,16 @@ impl ChangedWatches {
         let group = self.groups.entry(address).or_insert_with(|| {
             // Register for the next notification before yielding the current one, so that no wake-up is lost.
             let listen = |notify: Arc<Notify>| (Arc::clone(&notify).notified_owned(), notify);
-            let (news, listener) =
-                abortable(stream::unfold(listen(notify), move |(news, notify)| async move {
-                    news.await;
-                    Some((address, listen(notify)))
-                }));
+            let wake_ups = stream::unfold(listen(notify), move |(news, notify)| async move {
+                news.await;
+                Some((address, listen(notify)))
+            });
+
+            let (news, listener) = abortable(wake_ups);
             self.listeners.push(news.boxed());
             Group { registrations: HashMap::new(), listener }
         });
+
         group.registrations.insert(id, registration);
         self.group_of.insert(id, address);
     }
