@@ -118,8 +118,10 @@ pub struct FallbackRejected {
 /// A cached TLS server configuration for one server name and set of HTTP versions.
 struct CachedConfig {
     config: Arc<ServerConfig>,
-    used: Range<SystemTime>,
-    with: Arc<OperatorCertificates>,
+    /// The period in which the configuration may be reused.
+    valid: Range<SystemTime>,
+    /// The operator's certificates from which the configuration was built.
+    provided: Arc<OperatorCertificates>,
 }
 
 /// Issues server certificates with the cluster key, and caches the resulting TLS configurations.
@@ -129,7 +131,8 @@ struct Signer {
     issuer: Issuer<'static, Key>,
     /// The key pair of the generated server certificates. It is never written to disk.
     own: KeyPair,
-    made: Mutex<HashMap<(String, Protocols), CachedConfig>>,
+    /// The TLS configurations, by server name and HTTP versions.
+    configs: Mutex<HashMap<(String, Protocols), CachedConfig>>,
     /// Administrator tokens that have been verified against `keys`.
     checked: TokenCache,
 }
@@ -154,11 +157,13 @@ impl SigningKey for Key {
 
 /// Returns the parameters of the CA certificate for a cluster key.
 fn authority(key: &Key) -> CertificateParams {
-    let mut params = CertificateParams::default(); // by default, the CA certificate is valid until the year 4096
+    // By default, the certificate is valid until the year 4096.
+    let mut params = CertificateParams::default();
+    let common_name = format!("Balsa cluster {}", crate::key::name(&key.public));
     params.distinguished_name = rcgen::DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::CommonName, format!("Balsa cluster {}", crate::key::name(&key.public)));
+    params.distinguished_name.push(DnType::CommonName, common_name);
+
+    // The CA may sign only end-entity certificates.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params
@@ -172,6 +177,8 @@ fn random_serial() -> io::Result<SerialNumber> {
         .secure_random
         .fill(&mut bytes)
         .map_err(|_| io::Error::other(KeyError::Random))?;
+
+    // Clear the sign bit, and set the next one so that the encoding has no leading zero.
     bytes[0] = bytes[0] & 0x7f | 0x40;
     Ok(SerialNumber::from_slice(&bytes))
 }
@@ -246,8 +253,12 @@ impl ClientTls {
         let address = stream.local_addr()?.ip().to_canonical();
         let hello = timeout(HANDSHAKE_TIMEOUT, LazyConfigAcceptor::new(Acceptor::default(), Socket(stream)))
             .await??;
+
         self.with_permit(async {
-            if hello.client_hello().alpn().is_some_and(|mut said| said.any(|said| said == PROTOCOL)) {
+            // Another node identifies itself through ALPN, and gets the peers' mTLS configuration.
+            let is_node =
+                hello.client_hello().alpn().is_some_and(|mut offered| offered.any(|name| name == PROTOCOL));
+            if is_node {
                 let rejected = |error| io::Error::new(io::ErrorKind::PermissionDenied, error);
                 let stream = hello.into_stream(self.peers.server()).await.map_err(rejected)?;
                 let presented =
@@ -255,6 +266,8 @@ impl ClientTls {
                 let node_key = presented.map(|public| KeyId::of(public));
                 return Ok(AcceptedClient { stream, node_key });
             }
+
+            // A client gets a certificate for the name that it sent (SNI), or else for the local address.
             let name = hello.client_hello().server_name().map_or_else(|| address.to_string(), str::to_owned);
             let now = SystemTime::now();
             let has_sni = hello.client_hello().server_name().is_some();
@@ -262,7 +275,9 @@ impl ClientTls {
             let config =
                 self.signer.load().config(name, &self.advertised, protocols, &self.provided.load(), now);
             let config = config.map_err(io::Error::other)?;
-            Ok(AcceptedClient { stream: hello.into_stream(config).await.map_err(explain)?, node_key: None })
+
+            let stream = hello.into_stream(config).await.map_err(explain)?;
+            Ok(AcceptedClient { stream, node_key: None })
         })
         .await
     }
@@ -281,9 +296,10 @@ impl ClientTls {
             let error = error.filter(|error| {
                 matches!(error, rustls::Error::AlertReceived(_) | rustls::Error::DecryptError)
             });
-            let own = provided.certificate.as_ref();
-            match (error.cloned(), own.and_then(|own| own.fallback_reason(&name, has_sni, SystemTime::now())))
-            {
+
+            let certificate = provided.certificate.as_ref();
+            let why = certificate.and_then(|own| own.fallback_reason(&name, has_sni, SystemTime::now()));
+            match (error.cloned(), why) {
                 (Some(error), Some(why)) => io::Error::other(FallbackRejected { why, error }),
                 _ => failure,
             }
@@ -295,6 +311,8 @@ impl ClientTls {
     async fn with_permit<T>(&self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let _permit = self.permits.acquire().await;
         self.pace.next().await;
+
+        // A slow handshake gives up its permit as soon as a check finds that none is free.
         let is_evicted = async {
             sleep(HANDSHAKE_TIMEOUT_UNDER_LOAD).await;
             while self.permits.available_permits() > 0 {
@@ -322,7 +340,7 @@ impl ClientTls {
     /// another issuer.
     pub fn administrator(&self, token: &str) -> Result<Option<VerifiedToken>, TokenError> {
         let signer = self.signer.load();
-        signer.checked.or(token, || jwt::administrator(signer.keys.all(), token))
+        signer.checked.get_or_verify(token, || jwt::administrator(signer.keys.all(), token))
     }
 }
 
@@ -337,7 +355,13 @@ impl Signer {
         let key = keys.first().clone();
         let own = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
         let issuer = Issuer::new(authority(&key), key);
-        Ok(Signer { keys: keys.clone(), issuer, own, made: Mutex::default(), checked: TokenCache::default() })
+        Ok(Signer {
+            keys: keys.clone(),
+            issuer,
+            own,
+            configs: Mutex::default(),
+            checked: TokenCache::default(),
+        })
     }
 
     /// Returns the TLS configuration for clients that connect to this node as `name`.
@@ -349,36 +373,43 @@ impl Signer {
         provided: &Arc<OperatorCertificates>,
         now: SystemTime,
     ) -> Result<Arc<ServerConfig>, Box<dyn std::error::Error + Send + Sync>> {
-        let mut made = self.made.lock();
-        if let Some(made) = made.get(&(name.clone(), protocols))
-            && made.used.contains(&now)
-            && Arc::ptr_eq(&made.with, provided)
+        let mut configs = self.configs.lock();
+        if let Some(cached) = configs.get(&(name.clone(), protocols))
+            && cached.valid.contains(&now)
+            && Arc::ptr_eq(&cached.provided, provided)
         {
-            return Ok(Arc::clone(&made.config));
+            return Ok(Arc::clone(&cached.config));
         }
-        let (certified, until) = match provided.certificate.as_ref().filter(|own| own.serves(&name, now)) {
-            Some(own) => (Arc::clone(&own.certified), own.ends),
-            None => (Arc::new(self.sign(&name, advertised, now)?), now + REISSUE_AFTER),
+
+        // Send the operator's certificate if it covers the name, and otherwise issue one.
+        let (certified, until) = match &provided.certificate {
+            Some(own) if own.serves(&name, now) => (Arc::clone(&own.certified), own.ends),
+            _ => (Arc::new(self.sign(&name, advertised, now)?), now + REISSUE_AFTER),
         };
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+
+        // Only the listeners that offer HTTP/2 request client certificates.
+        let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(DEFAULT_VERSIONS)?;
-        let config = match provided.authorities.as_ref().filter(|_| protocols == Protocols::Http1AndHttp2) {
-            Some(authorities) => config.with_client_cert_verifier(Arc::clone(&authorities.0)),
-            None => config.with_no_client_auth(),
+        let builder = match &provided.authorities {
+            Some(authorities) if protocols == Protocols::Http1AndHttp2 => {
+                builder.with_client_cert_verifier(Arc::clone(&authorities.0))
+            }
+            _ => builder.with_no_client_auth(),
         };
-        let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
         config.alpn_protocols = match protocols {
             Protocols::Http1 => vec![b"http/1.1".to_vec()],
             Protocols::Http1AndHttp2 => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
         };
-        if made.len() >= NAMES_MAX {
-            made.clear();
-        }
         let config = Arc::new(config);
-        made.insert(
-            (name, protocols),
-            CachedConfig { config: Arc::clone(&config), used: now..until, with: Arc::clone(provided) },
-        );
+
+        // Clients choose the names, so the cache must be bounded.
+        if configs.len() >= NAMES_MAX {
+            configs.clear();
+        }
+        let cached =
+            CachedConfig { config: Arc::clone(&config), valid: now..until, provided: Arc::clone(provided) };
+        configs.insert((name, protocols), cached);
         Ok(config)
     }
 
@@ -391,15 +422,19 @@ impl Signer {
         now: SystemTime,
     ) -> Result<CertifiedKey, Box<dyn std::error::Error + Send + Sync>> {
         let mut names = BTreeSet::from(LOOPBACK.map(str::to_owned));
-        names.extend(advertised.iter().cloned().chain([name.to_owned()]));
+        names.extend(advertised.iter().cloned());
+        names.insert(name.to_owned());
+
         let mut params = CertificateParams::new(Vec::from_iter(names))?;
         params.distinguished_name = rcgen::DistinguishedName::new();
         let begins = date_time_ymd(1970, 1, 1) + (now.duration_since(SystemTime::UNIX_EPOCH)? - BACKDATE_BY);
-        (params.not_before, params.not_after) = (begins, begins + VALID_FOR);
+        params.not_before = begins;
+        params.not_after = begins + VALID_FOR;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(random_serial()?);
+
         let certificate: CertificateDer<'static> = params.signed_by(&self.own, &self.issuer)?.into();
         let private = PrivateKeyDer::try_from(self.own.serialize_der())?;
         Ok(CertifiedKey::from_der(vec![certificate], private, &ring::default_provider())?)
@@ -589,6 +624,6 @@ mod tests {
         for number in 0..2 * NAMES_MAX {
             of(&number.to_string(), now);
         }
-        assert!(signer.made.lock().len() <= NAMES_MAX);
+        assert!(signer.configs.lock().len() <= NAMES_MAX);
     }
 }

@@ -79,7 +79,7 @@ impl TokenCache {
 
     /// Returns the cached result for `token`, or verifies it with `check` and caches a success. The cache
     /// must be dropped when the verification keys change.
-    pub(crate) fn or(
+    pub(crate) fn get_or_verify(
         &self,
         token: &str,
         check: impl FnOnce() -> Result<Option<VerifiedToken>, TokenError>,
@@ -88,6 +88,8 @@ impl TokenCache {
         if let Some(verified) = self.remembered(&digest) {
             return Ok(Some(verified));
         }
+
+        // Failures are not cached, so that invalid tokens cannot evict valid ones.
         let verified = check()?;
         if let Some(verified) = &verified {
             let mut known = self.known();
@@ -123,30 +125,36 @@ pub fn admin_token(keys: &ClusterKeys, name: &str) -> io::Result<String> {
     let key = keys.first();
     let exp = get_current_timestamp() + ADMIN_TOKEN_LIFETIME_S;
     let claims = serde_json::to_string(&Claims { iss: ISSUER.to_owned(), sub: name.to_owned(), exp })?;
-    let head = format!("{{\"alg\":\"ES256\",\"typ\":\"JWT\",\"kid\":\"{}\"}}", crate::key::name(&key.public));
-    let message = format!("{}.{}", url_safe(head.as_bytes()), url_safe(claims.as_bytes()));
+    let header =
+        format!("{{\"alg\":\"ES256\",\"typ\":\"JWT\",\"kid\":\"{}\"}}", crate::key::name(&key.public));
+    let message = format!("{}.{}", url_safe(header.as_bytes()), url_safe(claims.as_bytes()));
+
     let signer = key.private.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256]);
     let signed = signer.and_then(|signer| signer.sign(message.as_bytes()).ok());
     let signature =
-        signed.and_then(|der| fixed(&der)).ok_or_else(|| io::Error::other("the key cannot sign"))?;
+        signed.and_then(|der| to_fixed_width(&der)).ok_or_else(|| io::Error::other("the key cannot sign"))?;
     Ok(format!("{message}.{}", url_safe(&signature)))
 }
 
 /// Returns whether `text` has the shape of a JWT. Does not verify it.
 pub fn is_signed_token(text: &str) -> bool {
+    // A JWT has three parts, and its header is a JSON object, whose start is "eyJ" in Base64.
     text.starts_with("eyJ") && text.bytes().filter(|byte| *byte == b'.').count() == 2
 }
 
 /// Verifies an administrator token against the cluster keys. Returns `Ok(None)` for a JWT from another
 /// issuer.
 pub(crate) fn administrator(keys: &[Key], token: &str) -> Result<Option<VerifiedToken>, TokenError> {
-    let said: Result<Claims, _> = insecure_decode_claims(token);
-    if said.is_ok_and(|said| said.iss != ISSUER) {
+    // The unverified issuer only chooses the verifier. It is checked again together with the signature.
+    let unverified: Result<Claims, _> = insecure_decode_claims(token);
+    if unverified.is_ok_and(|claims| claims.iss != ISSUER) {
         return Ok(None);
     }
+
     let signed_by = decode_header(token).map_err(wrong)?.kid;
     let key = keys.iter().find(|key| signed_by.as_deref() == Some(&crate::key::name(&key.public)));
     let key = key.ok_or(TokenError::UnknownKey)?;
+
     let mut validation = Validation::new(Algorithm::ES256);
     validation.set_issuer(&[ISSUER]);
     validation.validate_nbf = true;
@@ -171,19 +179,21 @@ impl ServiceAccountKeys {
         other_issuers: &[String],
         audience: &str,
     ) -> Result<ServiceAccountKeys, String> {
-        let said: Claims = insecure_decode_claims(own).map_err(|error| error.to_string())?;
+        // `own` is not a caller's token, and only its issuer is needed, so it is not verified.
+        let own_claims: Claims = insecure_decode_claims(own).map_err(|error| error.to_string())?;
         let mut validation = Validation::new(Algorithm::RS256);
-        validation.set_issuer(&[&[said.iss], other_issuers].concat());
+        validation.set_issuer(&[&[own_claims.iss], other_issuers].concat());
         validation.set_audience(&[audience]);
         validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
         validation.validate_nbf = true;
+
         let keys = serde_json::from_slice(keys).map_err(|error| error.to_string())?;
         Ok(ServiceAccountKeys { checked: TokenCache::default(), keys, validation })
     }
 
     /// Verifies a service account token. The resulting name is `NAMESPACE/ACCOUNT`.
     pub fn check(&self, token: &str) -> Result<VerifiedToken, TokenError> {
-        let verified = self.checked.or(token, || self.check_uncached(token).map(Some))?;
+        let verified = self.checked.get_or_verify(token, || self.check_uncached(token).map(Some))?;
         verified.ok_or(TokenError::UnknownKey)
     }
 
@@ -197,6 +207,7 @@ impl ServiceAccountKeys {
         let header = decode_header(token).map_err(wrong)?;
         let key = header.kid.as_deref().and_then(|kid| self.keys.find(kid)).ok_or(TokenError::UnknownKey)?;
         let key = DecodingKey::from_jwk(key).map_err(wrong)?;
+
         // Derive the algorithm from the key, not from the token's header, to prevent algorithm confusion
         // attacks.
         let algorithm = match key.kind() {
@@ -206,6 +217,7 @@ impl ServiceAccountKeys {
         };
         let validation = Validation { algorithms: vec![algorithm], ..self.validation.clone() };
         let Claims { sub, exp, .. } = check(token, &key, &validation)?;
+
         let account = sub.strip_prefix("system:serviceaccount:").and_then(|name| name.split_once(':'));
         let (namespace, account) = account.ok_or_else(|| {
             TokenError::Wrong(format!("it belongs to `{sub}`, which is not a service account"))
@@ -214,24 +226,23 @@ impl ServiceAccountKeys {
     }
 }
 
+/// Verifies a token's signature and claims, and rejects one that is valid for too long.
 fn check(token: &str, key: &DecodingKey, validation: &Validation) -> Result<Claims, TokenError> {
-    let _ = PROVIDER.install_default(); // fails harmlessly if the crypto provider is already installed
-    let claims = decode::<Claims>(token, key, validation).map_err(|error| match error.kind() {
-        ErrorKind::InvalidAudience => {
-            let wanted: Vec<_> = validation.aud.iter().flatten().map(String::as_str).collect();
-            let said: Result<AudienceClaim, _> = insecure_decode_claims(token);
-            let said = said.map_or_else(|_| "unknown".to_owned(), |said| said.aud.to_string());
-            TokenError::Wrong(format!("it is for the audience {said}, and must be for {}", wanted.join(", ")))
-        }
+    // This fails harmlessly if the crypto provider is already installed.
+    let _ = PROVIDER.install_default();
+
+    let decoded = decode::<Claims>(token, key, validation).map_err(|error| match error.kind() {
+        ErrorKind::InvalidAudience => wrong_audience(token, validation),
         _ => wrong(error),
     })?;
-    if claims.claims.exp > get_current_timestamp() + LIFETIME_MAX_S + CLOCK_SKEW_S {
+
+    if decoded.claims.exp > get_current_timestamp() + LIFETIME_MAX_S + CLOCK_SKEW_S {
         return Err(TokenError::Wrong(
             "it is valid for more than 24 hours, which is too long for a token that cannot be revoked"
                 .to_owned(),
         ));
     }
-    Ok(claims.claims)
+    Ok(decoded.claims)
 }
 
 #[derive(Deserialize)]
@@ -239,6 +250,15 @@ struct AudienceClaim {
     aud: serde_json::Value,
 }
 
+/// Builds an error that names both the token's audience and the required one.
+fn wrong_audience(token: &str, validation: &Validation) -> TokenError {
+    let wanted: Vec<_> = validation.aud.iter().flatten().map(String::as_str).collect();
+    let claim: Result<AudienceClaim, _> = insecure_decode_claims(token);
+    let found = claim.map_or_else(|_| "unknown".to_owned(), |claim| claim.aud.to_string());
+    TokenError::Wrong(format!("it is for the audience {found}, and must be for {}", wanted.join(", ")))
+}
+
+/// Explains a verification error to the token's holder.
 fn wrong(error: Error) -> TokenError {
     TokenError::Wrong(match error.kind() {
         ErrorKind::ExpiredSignature => "it has expired, according to this node's clock".to_owned(),
@@ -260,19 +280,24 @@ fn url_safe(bytes: &[u8]) -> String {
 }
 
 /// Converts a DER-encoded ECDSA signature to the fixed-width `r || s` form that JWTs use.
-fn fixed(der: &[u8]) -> Option<[u8; 2 * SCALAR_BYTES]> {
-    let number = |bytes: &[u8], at: usize| {
-        let length = usize::from(*bytes.get(at + 1)?);
-        let digits = bytes.get(at + 2..at + 2 + length)?;
-        let digits = &digits[digits.len().saturating_sub(SCALAR_BYTES)..]; // drop DER's sign byte
-        Some((digits.to_vec(), at + 2 + length))
-    };
+fn to_fixed_width(der: &[u8]) -> Option<[u8; 2 * SCALAR_BYTES]> {
+    // The signature is a sequence of two integers, which start after the sequence's tag and length.
+    let (r, r_end) = der_integer(der, 2)?;
+    let (s, _) = der_integer(der, r_end)?;
+
+    // DER omits leading zeros, so align each integer to the right of its half.
     let mut signature = [0; 2 * SCALAR_BYTES];
-    let (first, end) = number(der, 2)?;
-    let (second, _) = number(der, end)?;
-    signature[SCALAR_BYTES - first.len()..SCALAR_BYTES].copy_from_slice(&first);
-    signature[2 * SCALAR_BYTES - second.len()..].copy_from_slice(&second);
+    signature[SCALAR_BYTES - r.len()..SCALAR_BYTES].copy_from_slice(r);
+    signature[2 * SCALAR_BYTES - s.len()..].copy_from_slice(s);
     Some(signature)
+}
+
+/// Returns the digits of the DER integer at offset `at`, without any sign byte, and the offset of its end.
+fn der_integer(der: &[u8], at: usize) -> Option<(&[u8], usize)> {
+    let length = usize::from(*der.get(at + 1)?);
+    let end = at + 2 + length;
+    let digits = der.get(at + 2..end)?;
+    Some((&digits[length.saturating_sub(SCALAR_BYTES)..], end))
 }
 
 /// Makes `jsonwebtoken` verify signatures with ring, which TLS already uses. This provider cannot sign.
@@ -331,7 +356,7 @@ mod tests {
     fn signed(keys: &ClusterKeys, head: &str, claims: &str) -> String {
         let message = format!("{}.{}", url_safe(head.as_bytes()), url_safe(claims.as_bytes()));
         let signer = keys.first().private.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256]).unwrap();
-        let signature = fixed(&signer.sign(message.as_bytes()).unwrap()).unwrap();
+        let signature = to_fixed_width(&signer.sign(message.as_bytes()).unwrap()).unwrap();
         format!("{message}.{}", url_safe(&signature))
     }
 

@@ -64,6 +64,21 @@ pub(crate) struct Key {
 }
 
 impl Key {
+    /// Loads a private key. Returns `None` unless it is an ECDSA P-256 key.
+    fn from_der(der: &PrivateKeyDer<'_>) -> Option<Key> {
+        let private = any_ecdsa_type(der).ok()?;
+        let is_p256 = private.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256]).is_some();
+        if !is_p256 {
+            return None;
+        }
+        let public = private.public_key()?.into_owned();
+
+        // Derive the MAC key, so that the signing key itself is not used for a second purpose.
+        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, der.secret_der()), b"balsa mac");
+        let mac = hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref());
+        Some(Key { id: KeyId::of(&public), public, private, mac })
+    }
+
     /// Returns the public key as an uncompressed curve point.
     pub(crate) fn point(&self) -> &[u8] {
         &self.public[self.public.len() - POINT_BYTES..]
@@ -72,8 +87,9 @@ impl Key {
 
 /// Generates a cluster key, and returns it as the PEM text of a key file.
 pub fn new_key() -> Result<String, KeyError> {
-    let made = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &SystemRandom::new());
-    let text = base64::encode(made.map_err(|_| KeyError::Random)?.as_ref());
+    let generated = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &SystemRandom::new());
+    let text = base64::encode(generated.map_err(|_| KeyError::Random)?.as_ref());
+
     let mut file = "-----BEGIN PRIVATE KEY-----\n".to_owned();
     let mut rest = text.as_str();
     while !rest.is_empty() {
@@ -89,16 +105,10 @@ impl ClusterKeys {
     /// Parses the contents of a cluster key file.
     pub fn parse(file: &[u8]) -> Result<ClusterKeys, KeyError> {
         let mut keys = Vec::new();
-        for found in PrivateKeyDer::pem_slice_iter(secrets::text_of(file).as_bytes()) {
-            let found = found.map_err(|error| KeyError::Damaged(error.to_string()))?;
-            let private = any_ecdsa_type(&found).ok();
-            let private =
-                private.filter(|key| key.choose_scheme(&[SignatureScheme::ECDSA_NISTP256_SHA256]).is_some());
-            let private = private.ok_or(KeyError::Kind(keys.len() + 1))?;
-            let public = private.public_key().ok_or(KeyError::Kind(keys.len() + 1))?.into_owned();
-            let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, found.secret_der()), b"balsa mac");
-            let mac = hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref());
-            keys.push(Key { id: KeyId::of(&public), public, private, mac });
+        for section in PrivateKeyDer::pem_slice_iter(secrets::text_of(file).as_bytes()) {
+            let der = section.map_err(|error| KeyError::Damaged(error.to_string()))?;
+            let key = Key::from_der(&der).ok_or(KeyError::Kind(keys.len() + 1))?;
+            keys.push(key);
         }
         if keys.is_empty() { Err(KeyError::None) } else { Ok(ClusterKeys(keys)) }
     }

@@ -55,6 +55,7 @@ struct Shared {
     pace: HandshakePacer,
 }
 
+/// The TLS configurations for one version of the key file. Key rotation replaces them as a whole.
 struct KeyState {
     trusted: Vec<TrustedKey>,
     names: Vec<String>,
@@ -130,17 +131,11 @@ impl PartialEq for PeerTls {
 impl Eq for PeerTls {}
 
 impl KeyState {
+    /// Builds the configurations for `keys`. `before` lists the keys that were trusted until now.
     fn new(keys: &ClusterKeys, before: &[TrustedKey]) -> Result<KeyState, Error> {
-        let mut trusted: Vec<TrustedKey> =
-            keys.public().map(|public| TrustedKey { public: public.clone(), retired: None }).collect();
-        for old in before {
-            if !trusted.iter().any(|new| new.public == old.public) {
-                trusted.push(TrustedKey {
-                    retired: old.retired.or_else(|| Some(Instant::now())),
-                    ..old.clone()
-                });
-            }
-        }
+        let trusted = trusted_keys(keys, before);
+
+        // Both sides of a connection present their first key, and accept any trusted one.
         let own = keys.first();
         let presented = CertificateDer::from(own.public.to_vec());
         let presented = Arc::new(CertifiedKey::new(vec![presented], Arc::clone(&own.private)));
@@ -153,6 +148,7 @@ impl KeyState {
 
         let client =
             ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13])?;
+        // rustls calls any custom verifier dangerous. This one checks the key instead of a name and a CA.
         let client = client.dangerous().with_custom_certificate_verifier(verifier.clone());
         let mut client = client.with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
             Arc::clone(&presented),
@@ -170,9 +166,25 @@ impl KeyState {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
 
-        let (connector, server) = (Arc::new(client).into(), Arc::new(server));
-        Ok(KeyState { trusted, names: keys.names(), connector, server })
+        let connector = TlsConnector::from(Arc::new(client));
+        Ok(KeyState { trusted, names: keys.names(), connector, server: Arc::new(server) })
     }
+}
+
+/// Returns the current `keys`, followed by those of `before` that have been removed from the key file.
+fn trusted_keys(keys: &ClusterKeys, before: &[TrustedKey]) -> Vec<TrustedKey> {
+    let mut trusted: Vec<TrustedKey> =
+        keys.public().map(|public| TrustedKey { public: public.clone(), retired: None }).collect();
+
+    for old in before {
+        let is_listed = trusted.iter().any(|key| key.public == old.public);
+        if !is_listed {
+            // A later reload must not restart the grace period.
+            let retired = old.retired.unwrap_or_else(Instant::now);
+            trusted.push(TrustedKey { public: old.public.clone(), retired: Some(retired) });
+        }
+    }
+    trusted
 }
 
 /// Connects to a node, and returns the stream and whether it is encrypted. Uses plaintext if `tls` is `None`,
@@ -185,9 +197,11 @@ pub async fn connect(address: SocketAddr, tls: Option<&PeerTls>) -> io::Result<(
     };
     let stream = dial().await?;
     let Some(tls) = tls else { return Ok((Box::new(stream), false)) };
+
     let connector = tls.0.current.load().connector.clone();
     match connector.connect(ServerName::IpAddress(address.ip().into()), stream).await {
         Ok(stream) => Ok((Box::new(stream), true)),
+        // The failed handshake has used up the connection, so the fallback needs a new one.
         Err(error) if is_plaintext_response(&error) && !tls.is_closed() => {
             Ok((Box::new(dial().await?), false))
         }
@@ -218,20 +232,25 @@ pub struct Accepted {
 /// apply a timeout.
 pub async fn accept(stream: TcpStream, tls: Option<&PeerTls>) -> io::Result<Accepted> {
     stream.set_nodelay(true)?;
+
+    // Both TLS and plaintext arrive on one port, and the first byte tells them apart.
     let mut first = [0];
     stream.peek(&mut first).await?;
     let stream = Socket(stream);
-    match (tls, first[0] == FIRST_BYTE_OF_TLS) {
-        (Some(tls), true) => {
-            let stream = BufReader::with_capacity(READ_BYTES, stream);
-            let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-            tls.0.pace.next().await;
-            Ok(Accepted { stream: Box::new(hello.into_stream(tls.server()).await?), lacks_key: false })
-        }
-        // A node without a cluster key lets its HTTP server reject the TLS handshake, which tells the
-        // connecting peer that this node has no key.
-        (tls, _) => Ok(Accepted { stream: Box::new(stream), lacks_key: tls.is_some_and(PeerTls::is_closed) }),
+
+    if let Some(tls) = tls
+        && first[0] == FIRST_BYTE_OF_TLS
+    {
+        let stream = BufReader::with_capacity(READ_BYTES, stream);
+        let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        tls.0.pace.next().await;
+        let stream = hello.into_stream(tls.server()).await?;
+        return Ok(Accepted { stream: Box::new(stream), lacks_key: false });
     }
+
+    // A node without a cluster key lets its HTTP server reject a TLS handshake, which tells the connecting
+    // peer that this node has no key.
+    Ok(Accepted { stream: Box::new(stream), lacks_key: tls.is_some_and(PeerTls::is_closed) })
 }
 
 /// A rustls verifier that accepts a peer if its raw public key is a trusted cluster key.

@@ -58,8 +58,10 @@ impl ServerCertificate {
                 "the first certificate is not X.509 version 3; issue it with a subject alternative name (SAN)",
             ));
         }
+
         let time = |seconds: i64| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.max(0).unsigned_abs());
-        let (begins, ends) = (own.validity().not_before, own.validity().not_after);
+        let begins = own.validity().not_before;
+        let ends = own.validity().not_after;
         let has_alternative_names = matches!(own.subject_alternative_name(), Ok(Some(_)));
 
         let provider = ring::default_provider();
@@ -74,6 +76,7 @@ impl ServerCertificate {
             ),
             error => io::Error::other(format!("the first certificate cannot be used: {error}")),
         })?;
+
         Ok(ServerCertificate {
             certified: Arc::new(certified),
             begins: time(begins.timestamp()),
@@ -103,35 +106,42 @@ impl ServerCertificate {
         if self.serves(name, now) {
             return None;
         }
-        self.defect(now).or_else(|| {
-            Some(if has_sni {
-                format!("its subject alternative names do not include {name}")
-            } else {
-                format!(
-                    "the client sent no host name (SNI), and the certificate's subject alternative names do not include the \
-                     node's address {name}; behind a load balancer or NAT, set tls_default"
-                )
-            })
-        })
+        if let Some(defect) = self.defect(now) {
+            return Some(defect);
+        }
+
+        if has_sni {
+            return Some(format!("its subject alternative names do not include {name}"));
+        }
+        Some(format!(
+            "the client sent no host name (SNI), and the certificate's subject alternative names do not include the \
+             node's address {name}; behind a load balancer or NAT, set tls_default"
+        ))
     }
 
     /// Returns whether the certificate covers this host name or address and has not expired.
     pub(crate) fn serves(&self, name: &str, now: SystemTime) -> bool {
-        let own = self.certified.end_entity_cert().and_then(ParsedCertificate::try_from);
-        let both = own.ok().zip(ServerName::try_from(name).ok());
-        now < self.ends
-            && both.is_some_and(|(own, name)| {
-                (self.is_default && matches!(name, ServerName::IpAddress(_)))
-                    || verify_server_name(&own, &name).is_ok()
-            })
+        if now >= self.ends {
+            return false;
+        }
+        let Ok(own) = self.certified.end_entity_cert().and_then(ParsedCertificate::try_from) else {
+            return false;
+        };
+        let Ok(name) = ServerName::try_from(name) else { return false };
+
+        // The name is an IP address if the client sent no SNI. It may then have dialled a different address,
+        // such as a load balancer's.
+        let serves_by_default = self.is_default && matches!(name, ServerName::IpAddress(_));
+        serves_by_default || verify_server_name(&own, &name).is_ok()
     }
 }
 
 impl ClientCas {
     /// Parses one or more CA certificates from PEM.
     pub fn parse(pem: &[u8]) -> io::Result<ClientCas> {
-        let mut roots = RootCertStore::empty();
         let certificates = certificates(pem)?;
+
+        // An unsupported CA is an error only if no other is left.
         let unsupported: Vec<String> = certificates.iter().filter_map(subject_if_unsupported).collect();
         if !unsupported.is_empty() {
             let why =
@@ -141,6 +151,8 @@ impl ClientCas {
             }
             tracing::warn!(why, "the clients of a CA cannot authenticate");
         }
+
+        let mut roots = RootCertStore::empty();
         for certificate in certificates {
             roots.add(certificate).map_err(io::Error::other)?;
         }
@@ -152,8 +164,9 @@ impl ClientCas {
     /// Returns the common name of a client certificate, if its chain is currently valid under one of these
     /// CAs.
     pub(crate) fn name_in(&self, chain: &[CertificateDer<'_>]) -> Option<String> {
-        let (own, between) = chain.split_first()?;
-        self.0.verify_client_cert(own, between, UnixTime::now()).ok()?;
+        let (own, intermediates) = chain.split_first()?;
+        self.0.verify_client_cert(own, intermediates, UnixTime::now()).ok()?;
+
         let (_, own) = x509_parser::parse_x509_certificate(own).ok()?;
         own.subject().iter_common_name().next()?.as_str().ok().map(str::to_owned)
     }
