@@ -59,9 +59,11 @@ pub fn describe(status: &Status, store: StoreState) -> ClusterAnswer {
 }
 
 fn describe_member(status: &Status, member: &MemberStatus) -> Member {
-    let own = status.node == Some(member.id);
+    let is_this_node = status.node == Some(member.id);
     // Software versions are reported only by peers, so fill in this node's own version directly.
-    let version = member.version.clone().or_else(|| own.then(|| env!("CARGO_PKG_VERSION").to_owned()));
+    let version =
+        member.version.clone().or_else(|| is_this_node.then(|| env!("CARGO_PKG_VERSION").to_owned()));
+
     Member {
         id: member.id.to_string(),
         slot: member.slot,
@@ -74,7 +76,7 @@ fn describe_member(status: &Status, member: &MemberStatus) -> Member {
         health: match member.active {
             Some(true) => Health::Healthy,
             Some(false) => Health::Unreachable,
-            None if own => Health::Healthy,
+            None if is_this_node => Health::Healthy,
             None => Health::Unknown,
         },
         version,
@@ -92,9 +94,14 @@ pub fn membership(voter: bool) -> MembershipKind {
 pub fn diagnostics(status: &Status) -> Diagnostics {
     let mut faults = Vec::new();
     for member in &status.members {
-        let other = member.impairment.map(fault_of).filter(|fault| *fault != Fault::StoreDamaged);
-        let all = other.into_iter().chain(member.is_damaged.then_some(Fault::StoreDamaged));
-        faults.extend(all.map(|fault| MemberFault { id: member.id.to_string(), fault }));
+        if let Some(fault) = member.impairment.map(fault_of)
+            && fault != Fault::StoreDamaged
+        {
+            faults.push(MemberFault { id: member.id.to_string(), fault });
+        }
+        if member.is_damaged {
+            faults.push(MemberFault { id: member.id.to_string(), fault: Fault::StoreDamaged });
+        }
     }
     Diagnostics { faults, store_bytes: status.store_bytes }
 }
@@ -162,17 +169,24 @@ impl FaultLog {
             let new = Episode { first_seen_ms: now_ms, last_seen_ms: now_ms, logged: None };
             let episode = self.episodes.entry(topic).or_insert(new);
             episode.last_seen_ms = now_ms;
-            if episode.logged.is_none()
-                && (now_ms >= episode.first_seen_ms + SETTLE_MS || matches!(topic, Topic::Notice(..)))
-            {
+
+            // A notice is logged at once. Other faults must last, because elections and restarts cause them
+            // too.
+            let is_due = now_ms >= episode.first_seen_ms + SETTLE_MS || matches!(topic, Topic::Notice(..));
+            if is_due && episode.logged.is_none() {
                 episode.logged = Some(text.clone());
                 lines.push(Line::Warning(text));
             }
         }
+
         // Without a leader, the state of the other members is unknown, so no fault is logged as cleared.
         if status.leader.is_some() {
             let over = self.episodes.extract_if(.., |_, episode| now_ms >= episode.last_seen_ms + SETTLE_MS);
-            lines.extend(over.filter_map(|(_, episode)| episode.logged).map(Line::Cleared));
+            for (_, episode) in over {
+                if let Some(warning) = episode.logged {
+                    lines.push(Line::Cleared(warning));
+                }
+            }
         }
         lines
     }
@@ -180,48 +194,60 @@ impl FaultLog {
 
 /// Lists the current faults, each with its warning.
 fn faults(status: &Status) -> Vec<(Topic, String)> {
-    let mut found = Vec::new();
     if status.phase != Phase::Running {
-        return found;
+        return Vec::new();
     }
-    for member in &status.members {
-        let (slot, address) = (member.slot, &member.peer_address);
-        match member.impairment {
-            Some(impairment) => {
-                let topic = if impairment.is_disabling() { Topic::Disabled(slot) } else { Topic::Slow(slot) };
-                found.push((topic, format!("slot {slot} at {address} {}", fault_of(impairment).describe())));
-            }
-            None if member.active == Some(false) => {
-                found.push((
-                    Topic::Silent(slot),
-                    format!("slot {slot} at {address} does not answer the leader"),
-                ));
-            }
-            None => {}
+
+    let mut found: Vec<(Topic, String)> = status.members.iter().filter_map(member_fault).collect();
+    for (slot, notice) in &status.notices {
+        if notices::is_problem(notice) {
+            found.push((Topic::Notice(*slot, notice.kind()), notices::sentence(*slot, notice)));
         }
     }
-    for (slot, notice) in status.notices.iter().filter(|(_, notice)| notices::is_problem(notice)) {
-        found.push((Topic::Notice(*slot, notice.kind()), notices::sentence(*slot, notice)));
+    found.extend(quorum_fault(status));
+    found
+}
+
+/// Returns the fault of one member, if it is impaired or silent.
+fn member_fault(member: &MemberStatus) -> Option<(Topic, String)> {
+    let slot = member.slot;
+    let address = &member.peer_address;
+
+    if let Some(impairment) = member.impairment {
+        let topic = if impairment.is_disabling() { Topic::Disabled(slot) } else { Topic::Slow(slot) };
+        return Some((topic, format!("slot {slot} at {address} {}", fault_of(impairment).describe())));
     }
+    if member.active == Some(false) {
+        return Some((Topic::Silent(slot), format!("slot {slot} at {address} does not answer the leader")));
+    }
+    None
+}
+
+/// Returns the fault that keeps the cluster from committing writes, if there is one.
+fn quorum_fault(status: &Status) -> Option<(Topic, String)> {
     let voters = status.members.iter().filter(|member| member.voter);
     let all = voters.clone().count();
     let needed = quorum_size(all);
-    let acknowledges = |member: &&MemberStatus| {
-        member.active != Some(false)
-            || matches!(member.impairment, Some(Impairment::Partitioned | Impairment::StoreDamaged))
-    };
-    let acknowledging = voters.filter(acknowledges).count();
+
     if status.leader.is_none() {
         let quorum = if all == 0 { "most".to_owned() } else { format!("{needed} of {all}") };
         let text = format!(
             "no leader: this node serves no writes until {quorum} voters run and reach each other; see `balsa status`"
         );
-        found.push((Topic::NoLeader, text));
-    } else if all > 0 && acknowledging < needed {
+        return Some((Topic::NoLeader, text));
+    }
+
+    // A partitioned or damaged member is not healthy, but it still acknowledges the leader's writes.
+    let acknowledges = |member: &&MemberStatus| {
+        member.active != Some(false)
+            || matches!(member.impairment, Some(Impairment::Partitioned | Impairment::StoreDamaged))
+    };
+    let acknowledging = voters.filter(acknowledges).count();
+    if all > 0 && acknowledging < needed {
         let text = format!(
             "no quorum: {acknowledging} of {all} voters acknowledge writes, and {needed} are needed; see `balsa status`"
         );
-        found.push((Topic::NoQuorum, text));
+        return Some((Topic::NoQuorum, text));
     }
-    found
+    None
 }

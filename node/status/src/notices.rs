@@ -11,26 +11,30 @@ use std::path::Path;
 /// Adds a finding for each notice, and removes those that blame the network for a member that a notice
 /// explains. The title of the `quorum` then names the real cause too.
 pub fn add_findings(status: &Status, place: &Place, quorum: &mut Verdict, findings: &mut Vec<Finding>) {
-    let has =
-        |slot: u32, kind| status.notices.iter().any(|(of, notice)| *of == slot && notice.kind() == kind);
-    // Such a member runs, so the advice for an unreachable one would mislead.
-    let is_silencing = |notice: &Notice| matches!(notice.kind(), NoticeKind::LostData | NoticeKind::Diverged);
+    // A member that a notice explains is running, so the advice for an unreachable one would mislead.
     let is_explained =
-        |slot: &u32| status.notices.iter().any(|(of, notice)| of == slot && is_silencing(notice));
-    let count = findings.len();
+        |slot: &u32| status.notices.iter().any(|(of, notice)| of == slot && explains_silence(notice));
+    let count_before = findings.len();
     findings.retain_mut(|finding| {
         let is_about_silence = [AT_RISK, "BalsaMemberDown"].contains(&finding.code.as_str());
-        if is_about_silence && finding.slots.first().is_some_and(is_explained) {
+        if !is_about_silence {
+            return true;
+        }
+        if finding.slots.first().is_some_and(is_explained) {
             finding.steps.clear();
         }
-        !is_about_silence || !finding.slots.iter().all(is_explained)
+        !finding.slots.iter().all(is_explained)
     });
+    let has_removed_findings = findings.len() < count_before;
 
-    let cause = status.notices.iter().find(|(_, notice)| is_silencing(notice));
-    if status.phase == Phase::Removed && has(status.slot, NoticeKind::Diverged) {
+    // Name the real cause in the title.
+    let has_diverged =
+        status.notices.iter().any(|(of, notice)| *of == status.slot && notice.kind() == NoticeKind::Diverged);
+    if status.phase == Phase::Removed && has_diverged {
         quorum.title = "This node has diverged from the majority.".to_owned();
-    } else if let Some((slot, notice)) =
-        cause.filter(|_| findings.len() < count && quorum.tone == Tone::Warning)
+    } else if has_removed_findings
+        && quorum.tone == Tone::Warning
+        && let Some((slot, notice)) = status.notices.iter().find(|(_, notice)| explains_silence(notice))
     {
         quorum.title = format!("Slot {slot} {}.", headline(notice));
     }
@@ -45,13 +49,22 @@ pub fn add_findings(status: &Status, place: &Place, quorum: &mut Verdict, findin
     }));
 }
 
+/// Returns whether a notice explains why its member takes no part in the cluster although it is running.
+fn explains_silence(notice: &Notice) -> bool {
+    matches!(notice.kind(), NoticeKind::LostData | NoticeKind::Diverged)
+}
+
 /// Returns the notices that say something which no other notice says.
 fn without_redundant(notices: &[(u32, Notice)]) -> Vec<&(u32, Notice)> {
     let of_kind = |kind| notices.iter().map(|(_, notice)| notice).filter(move |notice| notice.kind() == kind);
+
+    // A contradiction is settled once a member knows that it is the one that has diverged.
     let is_decided = of_kind(NoticeKind::Diverged).next().is_some();
+
     // A former member tells every member of its diverged data, and reports that data itself once it has
     // joined again.
     let mut paths: BTreeSet<&str> = of_kind(NoticeKind::SetAside).map(|notice| &notice.detail[..]).collect();
+
     let shown = notices.iter().filter(|(_, notice)| match notice.kind() {
         NoticeKind::Contradiction => !is_decided,
         NoticeKind::FormerMemberDiverged => paths.insert(DivergedData::parse(&notice.detail).path),
@@ -131,6 +144,7 @@ fn tone(notice: &Notice) -> Tone {
     }
 }
 
+/// Returns the commands with which an operator resolves a notice, if there are any.
 fn steps(slot: u32, notice: &Notice, place: &Place) -> Vec<Step> {
     let recover = match place {
         Place::Machines => "balsa-node recover --data DIR".to_owned(),
@@ -139,6 +153,7 @@ fn steps(slot: u32, notice: &Notice, place: &Place) -> Vec<Step> {
         }
     };
     let is_on_machines = *place == Place::Machines;
+
     match notice.kind() {
         NoticeKind::LostData | NoticeKind::Contradiction => {
             let stop = if is_on_machines { "stop all nodes and " } else { "" };
@@ -158,7 +173,8 @@ fn steps(slot: u32, notice: &Notice, place: &Place) -> Vec<Step> {
             let DivergedData { peer_address, path } = DivergedData::parse(&notice.detail);
             // A Pod's address begins with its name.
             let pod = peer_address.split(['.', ':']).next().unwrap_or_default();
-            steps_to_export(Path::new(path), if is_on_machines { peer_address } else { pod }, place)
+            let host = if is_on_machines { peer_address } else { pod };
+            steps_to_export(Path::new(path), host, place)
         }
         NoticeKind::OtherCluster if is_on_machines => vec![step(
             "Otherwise, choose the cluster to keep. Stop each node of the other one, set its data aside, and start it again:",
@@ -177,9 +193,12 @@ fn steps_to_export(kept: &Path, host: &str, place: &Place) -> Vec<Step> {
             (String::new(), format!("kubectl -n {namespace} exec {} -- /", quoted(host)))
         }
     };
+
     // Each directory gets a file of its own, so that a second export does not overwrite the first.
     let file = quoted(&format!("{}.jsonl", kept.file_name().unwrap_or_default().to_string_lossy()));
-    let (data, kept) = (kept.parent().unwrap_or(kept).to_string_lossy(), kept.to_string_lossy());
+    let data = kept.parent().unwrap_or(kept).to_string_lossy();
+    let kept = kept.to_string_lossy();
+
     vec![
         step(
             &format!("Export its keys{machine}:"),
