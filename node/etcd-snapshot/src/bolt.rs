@@ -2,7 +2,7 @@
 //! records.
 //!
 //! ```text
-//! page             id (8)  kind (2)  count (2)  overflow (4), then `count` elements, then their keys and values
+//! page             id (8)  kind (2)  count (2)  overflow (4), then the elements, then their keys and values
 //! branch element   offset (4)  key length (4)  child page (8)
 //! leaf element     flags (4)  offset (4)  key length (4)  value length (4)
 //! bucket           root page (8)  sequence (8), then a leaf page if the root page is 0
@@ -84,21 +84,28 @@ pub(crate) struct Meta {
 impl Meta {
     pub(crate) fn parse(page: &[u8; META_BYTES]) -> Result<Meta, Error> {
         let mut fields = &page[HEADER_BYTES..];
-        let (magic, version, page_bytes) = (fields.get_u32_le(), fields.get_u32_le(), fields.get_u32_le());
-        let (_flags, root, _sequence) = (fields.get_u32_le(), fields.get_u64_le(), fields.get_u64_le());
-        let (_free_list, pages, transaction) =
-            (fields.get_u64_le(), fields.get_u64_le(), fields.get_u64_le());
-        if magic != MAGIC || fields.get_u64_le() != meta_checksum(page) {
+        let magic = fields.get_u32_le();
+        let version = fields.get_u32_le();
+        let page_bytes = u64::from(fields.get_u32_le());
+        let _flags = fields.get_u32_le();
+        let root = fields.get_u64_le();
+        let _sequence = fields.get_u64_le();
+        let _free_list = fields.get_u64_le();
+        let pages = fields.get_u64_le();
+        let transaction = fields.get_u64_le();
+        let checksum = fields.get_u64_le();
+
+        if magic != MAGIC || checksum != meta_checksum(page) {
             return Err(Error::damaged("the checksum of its first page does not match"));
         }
         if version != VERSION {
             return Err(Error::damaged(format!("its bbolt format is {version}, not {VERSION}")));
         }
-        let page_bytes = u64::from(page_bytes);
-        if !page_bytes.is_power_of_two()
-            || !(512..=1 << 20).contains(&page_bytes)
-            || !(2..1 << 40).contains(&pages)
-        {
+
+        // The file is untrusted. These bounds keep the product of the two numbers from overflowing.
+        let is_valid_page_size = page_bytes.is_power_of_two() && (512..=1 << 20).contains(&page_bytes);
+        let is_valid_page_count = (2..1 << 40).contains(&pages);
+        if !is_valid_page_size || !is_valid_page_count {
             return Err(Error::damaged(format!("it claims to have {pages} pages of {page_bytes} bytes")));
         }
         Ok(Meta { page_bytes, pages, root, transaction })
@@ -155,6 +162,7 @@ impl<F: ReadAt> Database<F> {
         let Some(Record { value, offset, .. }) = found.filter(|record| record.is_bucket) else {
             return Ok(None);
         };
+
         let Some(mut header) = value.get(..HEADER_BYTES) else {
             return Err(Error::damaged(format!("the bucket `{name}` is cut off")));
         };
@@ -188,33 +196,36 @@ impl<F: ReadAt> Database<F> {
         let mut previous_key = Vec::new();
         let mut visit_in_order = |record: Record| {
             if record.key <= previous_key {
-                return Err(
-                    Error::damaged(format!("the record at byte {} is out of order", record.offset)).into()
-                );
+                let why = format!("the record at byte {} is out of order", record.offset);
+                return Err(Error::damaged(why).into());
             }
             previous_key.clear();
             previous_key.extend_from_slice(&record.key);
             visit(record)
         };
+
         let root = match bucket {
             Bucket::Inline { leaf, offset } => {
                 return Page::parse(leaf.clone(), *offset)?.records(visit_in_order);
             }
             Bucket::Page(root) => *root,
         };
+
+        // Walk the tree depth first. `path` holds the unvisited children of each page from the root down.
         let mut bytes_left = self.meta.bytes();
-        // The unvisited children of each page on the path from the root.
         let mut path = vec![vec![root].into_iter()];
         while let Some(children) = path.last_mut() {
             let Some(number) = children.next() else {
                 path.pop();
                 continue;
             };
+
             let page = self.page(number)?;
             match bytes_left.checked_sub(page.bytes.len() as u64) {
                 Some(left) if path.len() <= DEPTH_MAX => bytes_left = left,
                 _ => return Err(Error::damaged(format!("its tree has a cycle at page {number}")).into()),
             }
+
             match page.kind {
                 BRANCH => path.push(page.children().into_iter()),
                 _ => page.records(&mut visit_in_order)?,
@@ -233,17 +244,22 @@ impl<F: ReadAt> Database<F> {
         Ok(bytes.into())
     }
 
+    /// Reads a page, with its overflow pages.
     fn page(&self, number: u64) -> Result<Page, Error> {
         let Meta { page_bytes, pages, .. } = self.meta;
         if number >= pages {
             return Err(Error::damaged(format!("it refers to page {number}, but has only {pages} pages")));
         }
+
         let offset = number * page_bytes;
         let mut bytes = self.read(offset, page_bytes)?;
-        let (own_number, overflow) = ((&bytes[..]).get_u64_le(), (&bytes[12..]).get_u32_le());
+        let own_number = (&bytes[..]).get_u64_le();
+        let overflow = (&bytes[12..]).get_u32_le();
         if own_number != number {
             return Err(Error::damaged(format!("page {number} has the number {own_number}")));
         }
+
+        // Only the header tells how long the page is, so a longer one is read again in full.
         if overflow > 0 {
             bytes = self.read(offset, (1 + u64::from(overflow)) * page_bytes)?;
         }
@@ -264,7 +280,9 @@ struct Page {
 impl Page {
     fn parse(bytes: Bytes, offset: u64) -> Result<Page, Error> {
         let mut header = bytes.get(8..HEADER_BYTES).ok_or_else(|| malformed(offset))?;
-        let (kind, count) = (header.get_u16_le(), usize::from(header.get_u16_le()));
+        let kind = header.get_u16_le();
+        let count = usize::from(header.get_u16_le());
+
         let elements_end = (1 + count) * HEADER_BYTES;
         if elements_end > bytes.len() || (kind == BRANCH && count == 0) {
             return Err(malformed(offset));
@@ -287,6 +305,7 @@ impl Page {
         if self.kind != LEAF {
             return Err(malformed(self.offset).into());
         }
+
         let mut previous_end = self.elements_end as u64;
         for at in self.elements() {
             let mut element = &self.bytes[at..];
@@ -298,6 +317,7 @@ impl Page {
                 return Err(malformed(self.offset).into());
             }
             previous_end = end;
+
             visit(Record {
                 key: self.bytes.slice(key_at as usize..value_at as usize),
                 value: self.bytes.slice(value_at as usize..end as usize),

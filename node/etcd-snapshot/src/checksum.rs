@@ -27,11 +27,14 @@ pub fn verify<E: From<Error>>(
     mut input: impl Read,
     mut copy: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<Checksum, E> {
+    // The first page tells where the database ends and the SHA-256 begins.
     let mut buffer = Vec::new();
     read_up_to(&mut input, META_BYTES as u64, &mut buffer)?;
     let first = buffer.first_chunk().ok_or(Error::Truncated { at: buffer.len() as u64 })?;
     let database_bytes = Meta::parse(first)?.bytes();
-    let (mut hash, mut at) = (Context::new(&SHA256), 0);
+
+    let mut hash = Context::new(&SHA256);
+    let mut at = 0;
     while !buffer.is_empty() {
         hash.update(&buffer);
         copy(&buffer)?;
@@ -41,24 +44,28 @@ pub fn verify<E: From<Error>>(
     if at < database_bytes {
         return Err(Error::Truncated { at }.into());
     }
+
     read_up_to(&mut input, SHA256_OUTPUT_LEN as u64, &mut buffer)?;
     at += buffer.len() as u64;
-    match buffer.first_chunk() {
-        Some(sha256) if sha256 == hash.finish().as_ref() => {
-            copy(sha256)?;
-            Ok(Checksum { sha256: *sha256, bytes: at })
-        }
-        stored => {
-            // The database file of an etcd member is longer than its first page says, because bbolt
-            // preallocates space.
-            at += io::copy(&mut input, &mut io::sink()).map_err(Error::Io)?;
-            Err(E::from(match stored {
-                _ if at.is_multiple_of(SECTOR_BYTES) => Error::NoChecksum,
-                Some(_) => Error::WrongChecksum,
-                None => Error::Truncated { at },
-            }))
-        }
+    let stored: Option<&[u8; SHA256_OUTPUT_LEN]> = buffer.first_chunk();
+    if let Some(sha256) = stored
+        && sha256 == hash.finish().as_ref()
+    {
+        copy(sha256)?;
+        return Ok(Checksum { sha256: *sha256, bytes: at });
     }
+
+    // Tell the causes apart by the file's length. The database file of an etcd member has no SHA-256, and is
+    // longer than its first page says, because bbolt preallocates space.
+    at += io::copy(&mut input, &mut io::sink()).map_err(Error::Io)?;
+    let error = if at.is_multiple_of(SECTOR_BYTES) {
+        Error::NoChecksum
+    } else if stored.is_some() {
+        Error::WrongChecksum
+    } else {
+        Error::Truncated { at }
+    };
+    Err(error.into())
 }
 
 /// Replaces the contents of `buffer` with the next `bytes` bytes, or with fewer if the input ends.

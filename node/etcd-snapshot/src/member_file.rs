@@ -24,21 +24,29 @@ pub fn convert_member_file(copy: &File) -> Result<bool, Error> {
         let mut page = [0; META_BYTES];
         copy.read_exact_at(&mut page, offset).map(|()| page)
     };
+
+    // A member's database has a whole number of pages, whereas a snapshot ends with its SHA-256.
     let Some(first) = read_page(0).ok().filter(|page| is_snapshot(page)) else { return Ok(false) };
     let page_bytes = Meta::parse(&first).map_or(USUAL_PAGE_BYTES, |meta| meta.page_bytes);
     if !length.is_multiple_of(page_bytes) || length < 2 * page_bytes {
         return Ok(false);
     }
-    let valid =
-        [read_page(page_bytes)?, first].into_iter().filter_map(|page| Some((Meta::parse(&page).ok()?, page)));
-    let Some((meta, current)) = valid.max_by_key(|(meta, _)| meta.transaction) else { return Ok(false) };
+
+    // bbolt writes its two meta pages in turn. The intact one with the later transaction is current.
+    let second = read_page(page_bytes)?;
+    let intact = [second, first].into_iter().filter_map(|page| Some((Meta::parse(&page).ok()?, page)));
+    let Some((meta, current)) = intact.max_by_key(|(meta, _)| meta.transaction) else { return Ok(false) };
     if length < meta.bytes() {
         return Err(Error::Truncated { at: length });
     }
+
+    // Put the current page first, cut off the preallocated space, and append the SHA-256.
     copy.write_all_at(&current, 0)?;
     copy.set_len(meta.bytes())?;
-    let (mut hash, mut input, mut buffer) =
-        (Context::new(&SHA256), Cursor { file: copy, offset: 0 }, vec![0; 256 << 10]);
+
+    let mut hash = Context::new(&SHA256);
+    let mut input = Cursor { file: copy, offset: 0 };
+    let mut buffer = vec![0; 256 << 10];
     while let bytes @ 1.. = input.read(&mut buffer)? {
         hash.update(&buffer[..bytes]);
     }

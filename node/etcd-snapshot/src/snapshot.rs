@@ -111,11 +111,14 @@ impl<F: ReadAt> Snapshot<F> {
                 revision = revision.max(parse_revision(&record.value, record.offset)?);
             }
         }
+
+        // Parse every change and lease, so that a malformed one is found before a restore begins.
         self.walk("key", |record| {
             revision = revision.max(parse_revision(&record.key, record.offset)?);
             parse_change(record).map(drop)
         })?;
         self.leases(|_| Ok::<_, Error>(()))?;
+
         let version = self.find("cluster", "clusterVersion")?.and_then(|record| minor_version(&record.value));
         Ok(Summary {
             checksum: self.checksum,
@@ -133,7 +136,10 @@ impl<F: ReadAt> Snapshot<F> {
 
     /// Calls `visit` for each change that has not been compacted, oldest first.
     pub fn changes<E: From<Error>>(&self, mut visit: impl FnMut(Change) -> Result<(), E>) -> Result<(), E> {
-        self.walk("key", |record| parse_change(record)?.map_or(Ok(()), &mut visit))
+        self.walk("key", |record| match parse_change(record)? {
+            Some(change) => visit(change),
+            None => Ok(()),
+        })
     }
 
     /// Reads the version of a key at the location of a [`Change::Put`].
@@ -168,11 +174,13 @@ impl<F: ReadAt> Snapshot<F> {
         bucket: &str,
         visit: impl FnMut(Record) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.database.bucket(bucket)?.map_or(Ok(()), |bucket| self.database.walk(&bucket, visit))
+        let Some(bucket) = self.database.bucket(bucket)? else { return Ok(()) };
+        self.database.walk(&bucket, visit)
     }
 
     fn find(&self, bucket: &str, key: &str) -> Result<Option<Record>, Error> {
-        self.database.bucket(bucket)?.map_or(Ok(None), |bucket| self.database.find(&bucket, key))
+        let Some(bucket) = self.database.bucket(bucket)? else { return Ok(None) };
+        self.database.find(&bucket, key)
     }
 
     fn count(&self, bucket: &str) -> Result<u64, Error> {
@@ -185,6 +193,7 @@ impl<F: ReadAt> Snapshot<F> {
     }
 }
 
+/// Verifies a file's SHA-256, and checks that nothing follows it.
 fn verify_file(file: &impl ReadAt) -> Result<Checksum, Error> {
     let checksum = verify(Cursor { file, offset: 0 }, |_| Ok::<_, Error>(()))?;
     if file.read_at(&mut [0], checksum.bytes)? > 0 {
@@ -201,13 +210,18 @@ fn parse_change(record: Record) -> Result<Option<Change>, Error> {
     if value.is_empty() {
         return Ok(None);
     }
+
     let location = offset..offset + value.len() as u64;
     let item: KeyValue = decode(value, offset)?;
+    if item.key.is_empty() {
+        return Err(malformed(offset));
+    }
+
+    // A tombstone has only a key. etcd's numbers are signed, so a version above `i64::MAX` is negative.
     let is_version = item.mod_revision == revision
         && (1..=revision).contains(&item.create_revision)
         && item.version.cast_signed() > 0;
     match &key[REVISION_BYTES..] {
-        _ if item.key.is_empty() => Err(malformed(offset)),
         b"t" => Ok(Some(Change::Delete { key: item.key })),
         b"" if is_version => Ok(Some(Change::Put { item, location })),
         _ => Err(malformed(offset)),
@@ -224,8 +238,10 @@ fn parse_revision(mut encoded: &[u8], offset: u64) -> Result<u64, Error> {
 
 /// Returns the major and minor parts of a version such as `3.6.0`.
 fn minor_version(version: &[u8]) -> Option<String> {
-    let mut parts = str::from_utf8(version).ok()?.split('.').map(|part| part.parse::<u32>().ok());
-    Some(format!("{}.{}", parts.next()??, parts.next()??))
+    let mut parts = str::from_utf8(version).ok()?.split('.');
+    let major: u32 = parts.next()?.parse().ok()?;
+    let minor: u32 = parts.next()?.parse().ok()?;
+    Some(format!("{major}.{minor}"))
 }
 
 fn decode<M: Message + Default>(value: Bytes, offset: u64) -> Result<M, Error> {

@@ -55,7 +55,8 @@ impl Builder {
 
     /// Adds the creation of a key.
     pub fn put(&mut self, revision: u64, key: &[u8], value: &[u8], lease: i64) -> &mut Builder {
-        let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+        let key = Bytes::copy_from_slice(key);
+        let value = Bytes::copy_from_slice(value);
         let item =
             KeyValue { key, create_revision: revision, mod_revision: revision, version: 1, value, lease };
         self.change(revision, b"", &item)
@@ -73,6 +74,7 @@ impl Builder {
 
     /// Returns the snapshot file.
     pub fn build(&self) -> Vec<u8> {
+        // After the two meta pages come the tree of each bucket, and then the tree of the buckets.
         let mut file = vec![0; 2 * PAGE_BYTES];
         let mut buckets = Records::new();
         for (name, records) in &self.buckets {
@@ -80,6 +82,8 @@ impl Builder {
             buckets.insert(name.as_bytes().to_vec(), [root.to_le_bytes(), [0; 8]].concat());
         }
         let root = write_tree(&mut file, &buckets, BUCKET_FLAG);
+
+        // Fill in the first meta page. The reader ignores the second.
         let pages = (file.len() / PAGE_BYTES) as u64;
         let mut meta = &mut file[HEADER_BYTES..];
         for field in [MAGIC, VERSION, PAGE_BYTES as u32, 0] {
@@ -88,6 +92,7 @@ impl Builder {
         for field in [root, 0, 0, pages] {
             meta.put_u64_le(field);
         }
+
         file.extend([0; SHA256_OUTPUT_LEN]);
         seal(&mut file);
         file
@@ -118,9 +123,11 @@ pub fn seal(file: &mut [u8]) {
 /// keys, because the reader ignores them.
 fn write_tree(file: &mut Vec<u8>, records: &Records, flags: u32) -> u64 {
     let records: Vec<_> = records.iter().collect();
+
     let mut level = Vec::new();
     for leaf in records.chunks(FANOUT) {
-        let (mut elements, mut data) = (Vec::new(), Vec::new());
+        let mut elements = Vec::new();
+        let mut data = Vec::new();
         for (key, value) in leaf {
             let offset = leaf.len() * HEADER_BYTES - elements.len() + data.len();
             for field in [flags, offset as u32, key.len() as u32, value.len() as u32] {
@@ -131,6 +138,8 @@ fn write_tree(file: &mut Vec<u8>, records: &Records, flags: u32) -> u64 {
         }
         level.push(write_page(file, LEAF, leaf.len(), &[elements, data].concat()));
     }
+
+    // Add levels of branches until one page is left. A tree without records is a single empty leaf.
     while level.len() > 1 {
         let write_branch = |children: &[u64]| {
             let elements: Vec<_> = children.iter().flat_map(|child| [[0; 8], child.to_le_bytes()]).collect();
