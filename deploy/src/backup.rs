@@ -30,6 +30,7 @@ pub fn plan(observed: &Observed) -> Outcome<u32> {
             "there is no leader, so no node can take a backup: run `status` for details".into(),
         ));
     };
+
     let ready = |ordinal: u32| observed.pod(ordinal).is_some_and(|pod| pod.ready && !pod.being_deleted);
     let follower =
         leader.members.iter().find(|member| !member.leader && is_healthy_voter(member) && ready(member.slot));
@@ -41,6 +42,7 @@ pub async fn run(context: &Context, file: &Path) -> Outcome<()> {
     if let Location::S3 { .. } = Location::from_argument(file)? {
         return Err(Failure("`backup` writes a file; for backups to S3, set backup.to in the chart".into()));
     }
+
     // The backup is complete even if nobody reads the summary, so an error from printing it is ignored.
     if is_stdout(file) {
         check_backup_stdout().map_err(|why| Failure(why.into()))?;
@@ -65,20 +67,22 @@ pub(crate) fn describe(BackupAnswer { backup, bytes }: &BackupAnswer) -> String 
 async fn save(context: &Context, file: &Path) -> Outcome<BackupAnswer> {
     let name = file.display().to_string();
     let failed = |error: io::Error| Failure(format!("{name}: {error}"));
+
     // A write to a pipe can block, and the process could then not react to a signal that it catches.
     let is_pipe = file.metadata().is_ok_and(|data| !data.is_file());
-    let mut whole = AtomicFile::create_private(file).map_err(failed)?;
+    let mut output = AtomicFile::create_private(file).map_err(failed)?;
     let response = tokio::select! {
         biased;
         Ok(()) = interrupted(), if !is_pipe => return Err(Failure(format!("interrupted; {name} was not written"))),
-        response = receive(context, &name, &mut whole) => response?,
+        response = receive(context, &name, &mut output) => response?,
     };
-    whole.finish().map_err(failed)?;
+    output.finish().map_err(failed)?;
     Ok(response)
 }
 
 async fn interrupted() -> io::Result<()> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
@@ -89,9 +93,11 @@ async fn interrupted() -> io::Result<()> {
 async fn receive(context: &Context, name: &str, into: &mut dyn Write) -> Outcome<BackupAnswer> {
     let failed = |error: &dyn Display| Failure(format!("{name}: {error}"));
     let mut progress = if io::stderr().is_terminal() { Progress::start() } else { Progress::quiet() };
+
     let ordinal = plan(&context.observe().await?)?;
     progress.say(&format!("requesting a backup from slot {ordinal}"));
     let mut stream = context.open(ordinal, "v1/backup").await?;
+
     let mut reader = Reader::default();
     while let Some(bytes) = stream.next().await? {
         reader.check(&bytes).map_err(|error| failed(&error))?;
@@ -101,6 +107,7 @@ async fn receive(context: &Context, name: &str, into: &mut dyn Write) -> Outcome
             progress.say(&format!("{} MiB received", steps * (PROGRESS_BYTES >> 20)));
         }
     }
+
     into.flush().map_err(|error| failed(&error))?;
     reader.summary().map_err(|error| failed(&error))
 }

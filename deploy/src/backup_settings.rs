@@ -43,6 +43,7 @@ pub(crate) fn remove_access(spec: &mut PodSpec) {
     if let Some(volumes) = &mut spec.volumes {
         volumes.retain(|volume| !is_for_backups(&volume.name));
     }
+
     for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
         if let Some(mounts) = &mut container.volume_mounts {
             mounts.retain(|mount| !is_for_backups(&mount.name));

@@ -164,11 +164,13 @@ pub async fn run(args: Args) -> Outcome<()> {
         print!("{}", render::render(render, name, args.namespace.as_deref())?);
         return Ok(());
     }
+
     let timeout = args.timeout;
     let mut context = Context::connect(args.context, args.namespace, name.to_owned(), args.port).await?;
     if args.name.is_none() && !matches!(args.command, Command::Operator(_)) {
         context = context.discover().await?;
     }
+
     match args.command {
         // `render` is handled before connecting to Kubernetes, because it needs no cluster.
         Command::Render(_) => Ok(()),
@@ -188,10 +190,12 @@ pub async fn run(args: Args) -> Outcome<()> {
             upgrade::execute(&context, &image, allow_degraded, timeout).await
         }
         Command::FailoverTest { endpoints, kills, force, graceful, crash, per_second } => {
-            let forced = match (force, graceful) {
-                (true, _) => failover::Forced::All,
-                (_, true) => failover::Forced::None,
-                _ => failover::Forced::Last,
+            let forced = if force {
+                failover::Forced::All
+            } else if graceful {
+                failover::Forced::None
+            } else {
+                failover::Forced::Last
             };
             let options = failover::Options { endpoints, kills, forced, crash, per_second, timeout };
             failover::run(&context, &options).await
@@ -202,6 +206,7 @@ pub async fn run(args: Args) -> Outcome<()> {
             let settings = context.observe().await?.set.map(|set| set.backups).unwrap_or_default();
             let source = Source::verify(&context, &settings, &source, timeout, &mut progress).await?;
             println!("{source}");
+
             // The download may have taken long, so the plan needs a new snapshot.
             let plan = restore::plan(&context.observe().await?, &source.contents, options)?;
             if !yes {
@@ -229,6 +234,7 @@ async fn status(context: &Context, json: bool) -> Outcome<()> {
         // The rest of the report does not need the permission to read roles.
         observed.roles = context.roles(leader.slot).await.ok();
     }
+
     let report = diagnose(&observed);
     if json {
         let text = serde_json::to_string_pretty(&report).map_err(|error| Failure(error.to_string()))?;
@@ -236,6 +242,7 @@ async fn status(context: &Context, json: bool) -> Outcome<()> {
     } else {
         println!("{report}");
     }
+
     match report.severity() {
         Severity::Critical => Err(Failure("at least one problem is critical".into())),
         _ => Ok(()),

@@ -49,6 +49,7 @@ pub struct Context {
     api_timeout: Duration,
 }
 
+/// Returns the error `cannot ACTION: ERROR`.
 pub(crate) fn failed(action: &str, error: &dyn Display) -> Failure {
     Failure(format!("cannot {action}: {error}"))
 }
@@ -73,6 +74,7 @@ impl Context {
                     .map_err(|error| failed("load the Kubernetes configuration", &error))?
             }
         };
+
         let namespace = namespace.unwrap_or_else(|| config.default_namespace.clone());
         Context::new(config, namespace, name, port)
     }
@@ -82,6 +84,7 @@ impl Context {
         // Disable the `kube` crate's own retries, which would repeat non-idempotent requests too, and hide
         // their errors.
         config.default_retry = false;
+
         // The crate resolves names through the C library alone, which may not know `*.localhost` in a static
         // binary.
         let url = config.cluster_url.clone();
@@ -92,6 +95,7 @@ impl Context {
             config.cluster_url =
                 url.to_string().replacen(host, "127.0.0.1", 1).parse().unwrap_or(config.cluster_url);
         }
+
         let client =
             Client::try_from(config).map_err(|error| failed("create a Kubernetes client", &error))?;
         Ok(Context { client, namespace, name, port, token: None, api_timeout: API_TIMEOUT })
@@ -100,12 +104,15 @@ impl Context {
     /// Finds the StatefulSet to manage: if none has the configured name, switches to the only Balsa
     /// installation in the namespace. Fails if there are several installations.
     pub async fn discover(self) -> Outcome<Context> {
-        let (sets, all) = (self.sets(), ListParams::default());
+        let sets = self.sets();
+
         // Try the configured StatefulSet name first, so that the default name works without permission to
         // list StatefulSets.
         if self.send_idempotent("read the StatefulSet", || sets.get_opt(&self.name)).await?.is_some() {
             return Ok(self);
         }
+
+        let all = ListParams::default();
         let found = self.send_idempotent("list StatefulSets", || sets.list(&all)).await?;
         let installations = found.iter().filter(|set| number_in(set, INITIAL_SIZE).is_some());
         let names: Vec<String> = installations.filter_map(|set| set.metadata.name.clone()).collect();
@@ -165,6 +172,7 @@ impl Context {
         self.retry(action, |code| [429, 503].contains(&code), request).await
     }
 
+    /// Sends a request, and repeats it with exponential backoff while `is_transient` accepts its status code.
     async fn retry<T, F: Future<Output = kube::Result<T>>>(
         &self,
         action: &str,
@@ -205,7 +213,7 @@ impl Context {
             let is_retry = is_retry.replace(true);
             match objects.create(&PostParams::default(), object).await {
                 Err(kube::Error::Api(status)) if status.code == 409 && is_retry => Ok(()),
-                made => made.map(|_| ()),
+                created => created.map(drop),
             }
         };
         self.send_idempotent(action, create).await
@@ -228,12 +236,15 @@ impl Context {
         set: Option<&StatefulSet>,
         selection: &ListParams,
     ) -> Outcome<Observed> {
-        let (pods, claims, all) = (self.pods(), self.claims(), ListParams::default());
+        let pods = self.pods();
+        let claims = self.claims();
+        let all = ListParams::default();
         let (pods, claims, mark) = tokio::try_join!(
             self.send_idempotent("list Pods", || pods.list(selection)),
             self.send_idempotent("list volume claims", || claims.list(&all)),
             self.mark(),
         )?;
+
         let mut observed = Observed {
             namespace: self.namespace.clone(),
             name: self.name.clone(),
@@ -246,24 +257,28 @@ impl Context {
         };
         observed.pods.sort_by_key(|pod| pod.ordinal);
         observed.claims.sort_by_key(|claim| claim.ordinal);
+
+        // The requests to the nodes run in the background, while the hosts are read.
         let mut requests = tokio::task::JoinSet::new();
         for pod in &observed.pods {
-            let (context, ordinal) = (self.clone(), pod.ordinal);
+            let context = self.clone();
+            let ordinal = pod.ordinal;
             requests.spawn(async move { (ordinal, context.cluster_view(ordinal).await) });
         }
         let tolerations =
             set.and_then(|set| set.spec.as_ref()?.template.spec.as_ref()?.tolerations.as_deref());
         self.observe_hosts(&mut observed, tolerations.unwrap_or_default()).await;
+
         while let Some(Ok((ordinal, view))) = requests.join_next().await {
-            if let Some(pod) = observed.pods.iter_mut().find(|pod| pod.ordinal == ordinal) {
-                match view {
-                    Ok(node) => {
-                        (pod.view, pod.diagnostics, pod.backups) =
-                            (Some(node.cluster), node.diagnostics, node.backups);
-                        pod.findings = node.findings;
-                    }
-                    Err(Failure(why)) => pod.request_error = Some(why),
+            let Some(pod) = observed.pods.iter_mut().find(|pod| pod.ordinal == ordinal) else { continue };
+            match view {
+                Ok(node) => {
+                    pod.view = Some(node.cluster);
+                    pod.diagnostics = node.diagnostics;
+                    pod.backups = node.backups;
+                    pod.findings = node.findings;
                 }
+                Err(Failure(why)) => pod.request_error = Some(why),
             }
         }
         Ok(observed)
@@ -280,6 +295,7 @@ impl Context {
         format!("{}-{ordinal}", self.name)
     }
 
+    /// Returns the ordinal in `name`, if that is the name of one of the StatefulSet's Pods.
     pub(crate) fn ordinal(&self, name: &str) -> Option<u32> {
         name.strip_prefix(&self.name)?.strip_prefix('-')?.parse().ok()
     }
@@ -291,22 +307,25 @@ impl Context {
         owner_of(pod).filter(|owner| is_selected && *owner != self.name).map(str::to_owned)
     }
 
+    /// Converts a Kubernetes Pod, or returns `None` if it does not belong to the installation's StatefulSet.
     pub(crate) fn read_pod(&self, pod: &core::Pod) -> Option<Pod> {
         let owner = owner_of(pod)?;
         let ordinal = self.ordinal(pod.metadata.name.as_deref()?).filter(|_| owner == self.name)?;
+
         let status = pod.status.clone().unwrap_or_default();
         let container =
             status.container_statuses.iter().flatten().find(|container| container.name == CONTAINER);
         let ready = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
         let since = ready.and_then(|ready| ready.last_transition_time.clone()).or(pod.creation_timestamp());
         let spec = pod.spec.as_ref();
-        let image =
+        let declared =
             spec.and_then(|spec| spec.containers.iter().find(|container| container.name == CONTAINER));
+
         Some(Pod {
             ordinal,
             uid: pod.uid().unwrap_or_default(),
             revision: label(&pod.metadata.labels, "controller-revision-hash"),
-            image: image.and_then(|container| container.image.clone()).unwrap_or_default(),
+            image: declared.and_then(|container| container.image.clone()).unwrap_or_default(),
             ready: ready.is_some_and(|ready| ready.status == "True"),
             since: since.map(|time| time.0).unwrap_or_default(),
             being_deleted: pod.metadata.deletion_timestamp.is_some(),
@@ -326,6 +345,7 @@ impl Context {
             let pod = name.strip_prefix(template.metadata.name.as_deref()?)?.strip_prefix('-')?;
             self.ordinal(pod)
         })?;
+
         let status = claim.status.as_ref();
         let capacity = status.and_then(|status| status.capacity.as_ref()?.get("storage"));
         let phase = status.and_then(|status| status.phase.as_deref());
@@ -347,10 +367,11 @@ impl Context {
     /// the operator.
     pub async fn set_replicas(&self, replicas: u32) -> Outcome<()> {
         let set = read_set(&self.set().await?);
-        let mut patch = json!({"spec": {"replicas": replicas}});
         if set.is_managed {
             self.patch_cluster(json!({"replicaCount": replicas})).await?;
         }
+
+        let mut patch = json!({"spec": {"replicas": replicas}});
         if set.is_paused {
             patch["metadata"] = json!({"annotations": {PAUSED: null}});
         }
@@ -370,9 +391,10 @@ impl Context {
 
     /// Merges `spec` into the spec of the installation's `BalsaCluster`.
     pub(crate) async fn patch_cluster(&self, spec: Value) -> Outcome<()> {
-        let (clusters, how, patch) =
-            (self.api::<BalsaCluster>(), patch_params(), Patch::Merge(json!({"spec": spec})));
-        self.send_idempotent("update the BalsaCluster", || clusters.patch(&self.name, &how, &patch))
+        let clusters = self.api::<BalsaCluster>();
+        let params = patch_params();
+        let patch = Patch::Merge(json!({"spec": spec}));
+        self.send_idempotent("update the BalsaCluster", || clusters.patch(&self.name, &params, &patch))
             .await
             .map(drop)
     }
@@ -391,8 +413,11 @@ impl Context {
             "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": partition}},
             "template": {"spec": {"containers": [container]}},
         }});
-        let (sets, how, patch) = (self.sets(), patch_params(), Patch::Strategic(patch));
-        self.send_idempotent("set the image", || sets.patch(&self.name, &how, &patch)).await.map(|_| ())
+
+        let sets = self.sets();
+        let params = patch_params();
+        let patch = Patch::Strategic(patch);
+        self.send_idempotent("set the image", || sets.patch(&self.name, &params, &patch)).await.map(drop)
     }
 
     /// Records the members that are being replaced. Returns `false` if the StatefulSet has changed since
@@ -400,9 +425,12 @@ impl Context {
     pub(crate) async fn mark_replacing(&self, set: &StatefulSet, ids: &[&str]) -> Outcome<bool> {
         let metadata =
             json!({"resourceVersion": set.resource_version(), "annotations": {REPLACING: ids.join(",")}});
-        let (sets, how, patch) = (self.sets(), patch_params(), Patch::Merge(json!({"metadata": metadata})));
+        let patch = Patch::Merge(json!({"metadata": metadata}));
+
+        let sets = self.sets();
+        let params = patch_params();
         let mark = || async {
-            match sets.patch(&self.name, &how, &patch).await {
+            match sets.patch(&self.name, &params, &patch).await {
                 Err(kube::Error::Api(status)) if status.code == 409 => Ok(false),
                 patched => patched.map(|_| true),
             }
@@ -411,20 +439,27 @@ impl Context {
     }
 
     async fn patch_set(&self, action: &str, patch: Value) -> Outcome<()> {
-        let (sets, how, patch) = (self.sets(), patch_params(), Patch::Merge(patch));
-        self.send_idempotent(action, || sets.patch(&self.name, &how, &patch)).await.map(|_| ())
+        let sets = self.sets();
+        let params = patch_params();
+        let patch = Patch::Merge(patch);
+        self.send_idempotent(action, || sets.patch(&self.name, &params, &patch)).await.map(drop)
     }
 
     /// Reads the bootstrap mark (the record of which cluster was bootstrapped) from its ConfigMap. Returns an
     /// empty mark if the ConfigMap does not exist.
     pub async fn mark(&self) -> Outcome<BootstrapMark> {
-        let (marks, name) = (self.marks(), self.mark_name());
+        let marks = self.marks();
+        let name = self.mark_name();
         let mark = self.send_idempotent("read the bootstrap mark", || marks.get_opt(&name)).await?;
+
         let mut data = mark.and_then(|mark| mark.data).unwrap_or_default();
         let given_up = data.remove("given_up").unwrap_or_default();
         let given_up = given_up.split(',').map(str::trim).filter(|id| !id.is_empty()).map(str::to_owned);
-        let (cluster, successor) = (data.remove("cluster"), data.remove("heir"));
-        Ok(BootstrapMark { cluster, given_up: given_up.collect(), successor })
+        Ok(BootstrapMark {
+            cluster: data.remove("cluster"),
+            given_up: given_up.collect(),
+            successor: data.remove("heir"),
+        })
     }
 
     /// Records `cluster` as the installation's current cluster in the bootstrap ConfigMap, and clears the ID
@@ -447,11 +482,13 @@ impl Context {
     }
 
     async fn write_mark(&self, data: Value) -> Outcome<()> {
-        let (marks, name) = (self.marks(), self.mark_name());
-        let (how, patch) = (patch_params(), Patch::Merge(json!({"data": data})));
-        self.send_idempotent("write the bootstrap mark", || marks.patch(&name, &how, &patch))
+        let marks = self.marks();
+        let name = self.mark_name();
+        let params = patch_params();
+        let patch = Patch::Merge(json!({"data": data}));
+        self.send_idempotent("write the bootstrap mark", || marks.patch(&name, &params, &patch))
             .await
-            .map(|_| ())
+            .map(drop)
     }
 
     pub(crate) fn claims(&self) -> Api<PersistentVolumeClaim> {
@@ -470,12 +507,14 @@ impl Context {
         let Some(mut claim) = templates.into_iter().next() else {
             return Err(Failure("the StatefulSet has no volume claim template".into()));
         };
+
         let template = claim.metadata.name.take().unwrap_or_default();
         let name = format!("{template}-{}", self.pod_name(ordinal));
         let action = format!("create the volume claim {name}");
         let claims = self.claims();
         if self.send_idempotent(&action, || claims.get_opt(&name)).await?.is_none() {
-            (claim.metadata.name, claim.status) = (Some(name.clone()), None);
+            claim.metadata.name = Some(name.clone());
+            claim.status = None;
             self.create(&action, &claims, &claim).await?;
         }
         Ok(name)
@@ -484,10 +523,12 @@ impl Context {
     /// Deletes a Pod with its normal grace period, or without a grace period if `by_force` is set.
     pub async fn delete_pod(&self, ordinal: u32, by_force: bool) -> Outcome<()> {
         let grace = DeleteParams { grace_period_seconds: by_force.then_some(0), ..DeleteParams::default() };
-        let (pods, pod) = (self.pods(), self.pod_name(ordinal));
+        let pods = self.pods();
+        let pod = self.pod_name(ordinal);
+
         // Deleting a Pod is not idempotent: a retry could delete the replacement Pod, which has the same
         // name.
-        self.send_at_most_once(&format!("delete {pod}"), || pods.delete(&pod, &grace)).await.map(|_| ())
+        self.send_at_most_once(&format!("delete {pod}"), || pods.delete(&pod, &grace)).await.map(drop)
     }
 
     /// Deletes the object with this name and UID. Succeeds if it is already gone, or was replaced by another
@@ -524,19 +565,26 @@ fn owner_of(pod: &core::Pod) -> Option<&str> {
     pod.owner_references().iter().find(|owner| owner.kind == "StatefulSet").map(|owner| owner.name.as_str())
 }
 
+/// Extracts the parts of a StatefulSet that the plans need.
 pub(crate) fn read_set(set: &StatefulSet) -> Set {
     let spec = set.spec.clone().unwrap_or_default();
+    let status = set.status.clone().unwrap_or_default();
+
+    // Older installations have no annotation, and declare their roles in the Pod template.
     let annotation = set.annotations().get(roles::ANNOTATION);
     let declared_roles =
         annotation.map_or_else(|| roles::in_template(&spec.template), |text| roles::names(text));
     let follows_roles = roles::follows(&spec.template);
-    let status = set.status.clone().unwrap_or_default();
+
     let pod = spec.template.spec.unwrap_or_default();
     let container = pod.containers.into_iter().find(|container| container.name == CONTAINER);
+    let backups = container.as_ref().map(BackupSettings::read).unwrap_or_default();
+
     let rolling = spec.update_strategy.and_then(|strategy| strategy.rolling_update);
     let retention = spec.persistent_volume_claim_retention_policy.and_then(|policy| policy.when_scaled);
+    let replacing = set.annotations().get(REPLACING).into_iter().flat_map(|ids| ids.split(','));
     let number = |value: Option<i32>| value.and_then(|value| u32::try_from(value).ok());
-    let backups = container.as_ref().map(BackupSettings::read).unwrap_or_default();
+
     Set {
         replicas: number(spec.replicas).unwrap_or(1),
         image: container.and_then(|container| container.image).unwrap_or_default(),
@@ -554,13 +602,7 @@ pub(crate) fn read_set(set: &StatefulSet) -> Set {
         backups,
         volume_size: spec.volume_claim_templates.iter().flatten().find_map(requested_size),
         is_managed: set.owner_references().iter().any(|owner| owner.kind == BalsaCluster::kind(&())),
-        replacing: set
-            .annotations()
-            .get(REPLACING)
-            .into_iter()
-            .flat_map(|ids| ids.split(','))
-            .map(str::to_owned)
-            .collect(),
+        replacing: replacing.map(str::to_owned).collect(),
         is_paused: set.annotations().contains_key(PAUSED),
     }
 }
@@ -579,6 +621,7 @@ pub(crate) fn problem(pod: &core::Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let container = status.container_statuses.iter().flatten().find(|container| container.name == CONTAINER);
     let state = container.and_then(|container| container.state.as_ref());
+
     if let Some(exit) = state.and_then(|state| state.terminated.as_ref()) {
         return Some(describe_exit(exit));
     }
@@ -591,12 +634,9 @@ pub(crate) fn problem(pod: &core::Pod) -> Option<String> {
         };
         return Some([reason, detail].join(" ").trim().to_owned());
     }
-    let unmet = status
-        .conditions
-        .iter()
-        .flatten()
-        .find(|condition| condition.type_ == "PodScheduled" && condition.status == "False");
-    if let Some(condition) = unmet {
+
+    let mut conditions = status.conditions.iter().flatten();
+    if let Some(condition) = conditions.find(|it| it.type_ == "PodScheduled" && it.status == "False") {
         return Some(condition.message.clone().unwrap_or_else(|| "the Pod cannot be scheduled".to_owned()));
     }
 
@@ -623,11 +663,17 @@ fn fatal_error(log: &str) -> Option<String> {
     if let Some(at) = lines.iter().position(|line| line.starts_with("thread ") && line.contains("panicked")) {
         return Some(lines[at..].iter().take(2).copied().collect::<Vec<_>>().join(" "));
     }
-    let error =
-        |line: &&str| Some(line.strip_prefix("balsa-node: ").or(line.strip_prefix("error: "))?.to_owned());
-    let error = lines.iter().rev().find_map(error).or_else(|| lines.last().map(|line| (*line).to_owned()))?;
-    let tip = lines.iter().find_map(|line| line.trim().strip_prefix("tip: "));
-    Some(tip.map_or_else(|| error.clone(), |tip| format!("{error}; {tip}")))
+
+    // Without a known prefix, the last line is the best guess.
+    let printed = lines
+        .iter()
+        .rev()
+        .find_map(|line| line.strip_prefix("balsa-node: ").or(line.strip_prefix("error: ")));
+    let error = printed.or(lines.last().copied())?;
+    match lines.iter().find_map(|line| line.trim().strip_prefix("tip: ")) {
+        Some(tip) => Some(format!("{error}; {tip}")),
+        None => Some(error.to_owned()),
+    }
 }
 
 #[cfg(test)]

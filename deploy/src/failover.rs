@@ -66,6 +66,7 @@ impl Forced {
 pub async fn run(context: &Context, options: &Options) -> Outcome<()> {
     let mut progress = Progress::start();
     wait("the cluster to be ready", options.timeout, &mut progress, || check_stateful_set(context)).await?;
+
     let endpoints =
         if options.endpoints.is_empty() { find_endpoints(context).await? } else { options.endpoints.clone() };
     let plan = Plan {
@@ -76,6 +77,7 @@ pub async fn run(context: &Context, options: &Options) -> Outcome<()> {
         clean: true,
         ..Plan::new(endpoints)
     };
+
     let client = Client::builder().endpoints(plan.endpoints.clone()).timeout(plan.timeout).build();
     let client = client.map_err(|error| Failure(error.to_string()))?;
     let mut striker = PodStriker { context, options, client, progress, count: 0, pending: None };
@@ -163,10 +165,11 @@ impl PodStriker<'_> {
 
     /// Waits until the cluster is healthy again, and returns how long the new Pod took to be ready.
     async fn wait_until_replaced(&mut self, member: &Member, deletion: &Deletion) -> Outcome<Duration> {
-        let (context, timeout) = (self.context, self.options.timeout);
+        let context = self.context;
         let pod = context.pod_name(member.slot);
         let replaced = || check_replaced(context, member.slot, deletion);
-        wait(&format!("{pod} to be replaced"), timeout, &mut self.progress, replaced).await?;
+        wait(&format!("{pod} to be replaced"), self.options.timeout, &mut self.progress, replaced).await?;
+
         let replaced_after = deletion.at.elapsed();
         self.wait_until_healthy().await?;
         Ok(replaced_after)
@@ -187,14 +190,17 @@ impl PodStriker<'_> {
     }
 
     async fn wait_for_restart(&mut self, leader: &Member, crash: &Crash) -> Outcome<()> {
-        let (context, pod) = (self.context, self.context.pod_name(leader.slot));
+        let context = self.context;
+        let pod = context.pod_name(leader.slot);
         let restarted = || crash.check_restarted(context);
         wait(&format!("{pod} to restart"), self.options.timeout, &mut self.progress, restarted).await?;
+
         let seconds = crash.at.elapsed().as_secs_f64();
         self.wait_until_healthy().await?;
         println!(
             "crash: {pod}, killed with SIGKILL; the leader could not hand over; restarted and ready after {seconds:.1} s"
         );
+
         // Kubernetes doubles its delay before each further restart of a container, which later tests would
         // have to wait for.
         if crash.restarts > 0 {
@@ -236,6 +242,7 @@ async fn wait<F: Future<Output = Outcome<()>>>(
     Ok(())
 }
 
+/// Checks that a deleted Pod has a ready successor. Without permission to read Pods, it queries the node.
 async fn check_replaced(context: &Context, slot: u32, deletion: &Deletion) -> Outcome<()> {
     let Some(pod) = read_pod(context, slot).await? else {
         return require(deletion.probe.has_restarted().await, "its node has not restarted");
@@ -260,8 +267,10 @@ fn check_rollout(set: &StatefulSet) -> Outcome<()> {
     let replicas = set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
     let status = set.status.clone().unwrap_or_default();
     let available = status.available_replicas.unwrap_or(0);
+
     require(replicas > 0, "the StatefulSet is scaled to zero")?;
     require(available == replicas, &format!("{available} of {replicas} Pods are available"))?;
+
     let is_updated = status.observed_generation == set.metadata.generation
         && status.updated_replicas == Some(replicas)
         && status.replicas == replicas;
@@ -274,13 +283,15 @@ async fn check_members(client: &Client) -> Outcome<()> {
     require(status.members.iter().all(|member| member.health == Health::Healthy), "a member is unreachable")
 }
 
+/// Fails with the message `otherwise` unless `condition` holds.
 fn require(condition: bool, otherwise: &str) -> Outcome<()> {
     if condition { Ok(()) } else { Err(Failure(otherwise.to_owned())) }
 }
 
 /// Reads a member's Pod. Returns `None` if the service account may not read Pods.
 async fn read_pod(context: &Context, slot: u32) -> Outcome<Option<Pod>> {
-    let (pods, name) = (context.pods(), context.pod_name(slot));
+    let pods = context.pods();
+    let name = context.pod_name(slot);
     context.send_idempotent(&format!("read {name}"), || unless_forbidden(pods.get(&name))).await
 }
 

@@ -21,6 +21,8 @@ impl Context {
     pub(crate) async fn observe_hosts(&self, observed: &mut Observed, tolerations: &[Toleration]) {
         let api: Api<Node> = Api::all(self.client.clone());
         let names: BTreeSet<&str> = observed.pods.iter().filter_map(|pod| observed.host_of(pod)).collect();
+
+        // The sample may lack hosts that members run on, so those are read by name.
         let read = async {
             let mut hosts = api.list(&ListParams::default().limit(SAMPLE)).await?.items;
             for name in names {
@@ -36,6 +38,8 @@ impl Context {
     }
 }
 
+/// Adds each Pod's zone and host obstacle to `observed`, and the unused hosts and zones that could run a
+/// member.
 fn add_hosts(observed: &mut Observed, hosts: &[Node], tolerations: &[Toleration]) {
     for at in 0..observed.pods.len() {
         let name = observed.host_of(&observed.pods[at]);
@@ -56,21 +60,22 @@ fn add_hosts(observed: &mut Observed, hosts: &[Node], tolerations: &[Toleration]
 
 /// Returns why the scheduler would not put a member's Pod on `host`, such as `node2 is cordoned`.
 fn obstacle(host: &Node, tolerations: &[Toleration]) -> Option<String> {
-    let is_tolerated = |taint: &Taint| {
-        tolerations.iter().any(|it| {
-            let matches =
-                |own: &Option<String>, text: &str| own.as_ref().is_none_or(|it| it.is_empty() || it == text);
-            let has_value = it.operator.as_deref() == Some("Exists")
-                || it.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default();
-            matches(&it.key, &taint.key) && matches(&it.effect, &taint.effect) && has_value
-        })
-    };
+    let is_tolerated = |taint: &Taint| tolerations.iter().any(|toleration| tolerates(toleration, taint));
     let mut taints = host.spec.as_ref()?.taints.iter().flatten();
     let taint = taints.find(|taint| taint.effect != "PreferNoSchedule" && !is_tolerated(taint))?;
     Some(match taint.key.as_str() {
         "node.kubernetes.io/unschedulable" => format!("{} is cordoned", host.name_any()),
         key => format!("{} has the taint {key}", host.name_any()),
     })
+}
+
+/// Returns whether a toleration matches a taint. An empty key or effect matches all of them.
+fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
+    let matches =
+        |own: &Option<String>, text: &str| own.as_ref().is_none_or(|own| own.is_empty() || own == text);
+    let has_value = toleration.operator.as_deref() == Some("Exists")
+        || toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default();
+    matches(&toleration.key, &taint.key) && matches(&toleration.effect, &taint.effect) && has_value
 }
 
 #[cfg(test)]

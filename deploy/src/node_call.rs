@@ -42,13 +42,11 @@ impl Stream {
         loop {
             let frame = tokio::time::timeout(STALL_TIMEOUT, self.body.frame()).await;
             let frame = frame.map_err(|_| Failure(format!("the response from {} stalled", self.pod)))?;
-            match frame.transpose()? {
-                None => return Ok(None),
-                Some(frame) => {
-                    if let Ok(bytes) = frame.into_data() {
-                        return Ok(Some(bytes));
-                    }
-                }
+            let Some(frame) = frame.transpose()? else { return Ok(None) };
+
+            // A frame without data holds trailers, which are skipped.
+            if let Ok(bytes) = frame.into_data() {
+                return Ok(Some(bytes));
             }
         }
     }
@@ -106,8 +104,9 @@ impl Context {
         self.call(ordinal, Method::POST, "v1/cluster/transfer-leadership", body).await.map(drop)
     }
 
+    /// Sends a request to a node, and reads its whole response within [`NODE_TIMEOUT`].
     async fn call(&self, ordinal: u32, method: Method, path: &str, body: Vec<u8>) -> Outcome<Bytes> {
-        let whole = async {
+        let exchange = async {
             let mut stream = self.request(ordinal, method, path, body).await?;
             let mut response = Vec::new();
             while let Some(bytes) = stream.next().await? {
@@ -115,11 +114,12 @@ impl Context {
             }
             Ok(response.into())
         };
+
         let unreachable = |_| {
             let pod = self.pod_name(ordinal);
             Failure(format!("{pod} did not respond within {} s", NODE_TIMEOUT.as_secs()))
         };
-        tokio::time::timeout(NODE_TIMEOUT, whole).await.map_err(unreachable)?
+        tokio::time::timeout(NODE_TIMEOUT, exchange).await.map_err(unreachable)?
     }
 
     /// Sends a GET request to the node at `ordinal` and returns the response body as a stream.
@@ -136,25 +136,22 @@ impl Context {
         let pod = self.pod_name(ordinal);
         let (status, mut stream) = match self.forwarded(&pod, &method, path, body.clone()).await? {
             Some(response) => stream_of(response, &pod),
-            None => {
-                let (namespace, port) = (&self.namespace, self.port);
-                let uri = format!("/api/v1/namespaces/{namespace}/pods/{pod}:{port}/proxy/{path}");
-                let request =
-                    Request::builder().method(method).uri(uri).header(CONTENT_TYPE, "application/json");
-                let request =
-                    request.body(Body::from(body)).map_err(|error| failed("build a request", &error))?;
-                let responded = self.client.send(request).await;
-                stream_of(
-                    responded.map_err(|error| failed(&format!("send a request to {pod}"), &error))?,
-                    &pod,
-                )
-            }
+            None => stream_of(self.proxied(&pod, method, path, body).await?, &pod),
         };
         if status.is_success() {
             return Ok(stream);
         }
+
         let output = stream.next().await?.unwrap_or_default();
         Err(Failure(format!("{} responded with {status}: {}", stream.pod, String::from_utf8_lossy(&output))))
+    }
+
+    /// Sends an HTTP request to the node in `pod` through the API server's Pod proxy.
+    async fn proxied(&self, pod: &str, method: Method, path: &str, body: Vec<u8>) -> Outcome<Response<Body>> {
+        let uri = format!("/api/v1/namespaces/{}/pods/{pod}:{}/proxy/{path}", self.namespace, self.port);
+        let request = Request::builder().method(method).uri(uri).header(CONTENT_TYPE, "application/json");
+        let request = request.body(Body::from(body)).map_err(|error| failed("build a request", &error))?;
+        self.client.send(request).await.map_err(|error| failed(&format!("send a request to {pod}"), &error))
     }
 
     /// Sends an HTTP request to the node in `pod` through a Kubernetes port-forward. Returns `None` if
@@ -168,6 +165,7 @@ impl Context {
     ) -> Outcome<Option<Response<Incoming>>> {
         let Ok(mut forwarder) = self.pods().portforward(pod, &[self.port]).await else { return Ok(None) };
         let Some(stream) = forwarder.take_stream(self.port) else { return Ok(None) };
+
         let mut request = Request::builder()
             .method(method)
             .uri(format!("/{path}"))
@@ -178,15 +176,16 @@ impl Context {
         }
         let request =
             request.body(Full::new(Bytes::from(body))).map_err(|error| failed("build a request", &error))?;
-        let broke = |error: hyper::Error| failed(&format!("send a request to {pod}"), &error);
+
+        let send_error = |error: hyper::Error| failed(&format!("send a request to {pod}"), &error);
         let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broke)?;
+            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(send_error)?;
         tokio::spawn(async move {
             // Ignore the HTTP connection's result, because its errors surface when the response is read.
             let _ = connection.await;
             drop(forwarder);
         });
-        sender.send_request(request).await.map(Some).map_err(broke)
+        sender.send_request(request).await.map(Some).map_err(send_error)
     }
 }
 
@@ -200,6 +199,7 @@ fn token(variable: impl Fn(&str) -> Option<String>) -> Outcome<Option<String>> {
         [None, Some(file)] => (file.clone(), std::fs::read(file)),
         [None, None] => return Ok(None),
     };
+
     let action = secrets::masked(&format!("read the token in {place}"));
     let found = found.map_err(|error| failed(&action, &error))?;
     secrets::token_in(&found).map(Some).map_err(|why| failed(&action, &why))
@@ -210,8 +210,8 @@ where
     B: hyper::body::Body<Data = Bytes, Error: Display> + Send + 'static,
 {
     let action = format!("read the response from {pod}");
-    let (status, body) = (response.status(), response.into_body());
-    let body = body.map_err(move |error| failed(&action, &error)).boxed_unsync();
+    let status = response.status();
+    let body = response.into_body().map_err(move |error| failed(&action, &error)).boxed_unsync();
     (status, Stream { body, pod: pod.to_owned() })
 }
 

@@ -78,9 +78,11 @@ impl Installation<'_> {
             rule("", "configmaps", &[format!("{name}-founding"), format!("{name}-ca")], &["get", "patch"]),
             rule("", "secrets", &[self.key_secret()], &["get", "patch"]),
         ]);
+
         let mut objects = account(&self.metadata(""), &self.spec.service_account.annotations, &rules);
         objects.extend(self.services().iter().map(erase));
         objects.push(erase(&self.disruption_budget()));
+
         if self.spec.network_policy.enabled {
             objects.push(erase(&self.network_policy()?));
         }
@@ -99,6 +101,7 @@ impl Installation<'_> {
         Ok(())
     }
 
+    /// Builds the StatefulSet with this Pod template.
     pub(crate) fn stateful_set(&self, template: &PodTemplateSpec) -> StatefulSet {
         let spec = self.spec;
         let class = given(&spec.persistence.storage_class).map(|class| class.trim_matches('-'));
@@ -123,9 +126,11 @@ impl Installation<'_> {
                 }],
             },
         }));
+
         set.annotations_mut().insert("balsa.kv/initial-size".into(), self.initial_size.to_string());
         set.annotations_mut().insert("balsa.kv/replica-count".into(), spec.replica_count.to_string());
         set.annotations_mut().insert(roles::ANNOTATION.into(), self.roles().to_string());
+
         let mut prefixes = json!(spec.security.prefixes);
         prefixes.sort_all_objects();
         set.annotations_mut().insert("balsa.kv/prefixes".into(), prefixes.to_string());
@@ -146,11 +151,13 @@ impl Installation<'_> {
         self.ports().filter(|(name, _)| *name != "peer")
     }
 
+    /// Builds the headless Service, which gives each Pod a DNS name, and the client Service.
     fn services(&self) -> [Service; 2] {
         let port = |(name, port): (&str, u16)| {
             let protocol = (name == "peer").then_some("tcp");
             json!({"name": name, "port": port, "targetPort": name, "appProtocol": protocol})
         };
+
         let mut headless: Service = typed(json!({
             "metadata": self.metadata("-headless"),
             "spec": {
@@ -161,6 +168,7 @@ impl Installation<'_> {
             },
         }));
         headless.labels_mut().insert("balsa.kv/scrape".into(), "true".into());
+
         let settings = &self.spec.service;
         let mut ports: Value = self.client_ports().map(port).collect();
         ports[0]["port"] = json!(settings.port);
@@ -184,10 +192,12 @@ impl Installation<'_> {
     fn network_policy(&self) -> Outcome<NetworkPolicy> {
         let mut clients: Vec<NetworkPolicyPeer> =
             parse("networkPolicy.clients", &json!(self.spec.network_policy.clients))?;
+        // A list of clients must not lock out the installation's own Pods, such as the failover test.
         if !clients.is_empty() {
             let own = json!({"app.kubernetes.io/name": "balsa", INSTANCE: self.name});
             clients.push(typed(json!({"podSelector": {"matchLabels": own}})));
         }
+
         let nodes = json!({"matchLabels": self.labels("node")});
         let ports: Value = self.client_ports().map(|(name, _)| json!({"port": name})).collect();
         Ok(typed(json!({
@@ -247,6 +257,7 @@ fn account(
 ) -> Vec<DynamicObject> {
     let mut account = ServiceAccount { metadata: metadata.clone(), ..ServiceAccount::default() };
     account.metadata.annotations = (!annotations.is_empty()).then(|| annotations.clone());
+
     let role: Role = typed(json!({"metadata": metadata, "rules": rules}));
     let binding: RoleBinding = typed(json!({
         "metadata": metadata,

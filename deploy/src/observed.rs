@@ -218,8 +218,8 @@ impl Observed {
     /// Returns the leader's view of the cluster. If several nodes claim to lead, the highest term wins,
     /// because a deposed leader may not have noticed yet.
     pub fn leader(&self) -> Option<&ClusterAnswer> {
-        let view = self.pods.iter().filter_map(|pod| pod.view.as_ref());
-        view.filter(|view| view.role == Role::Leader && view.leader.is_some()).max_by_key(|view| view.term)
+        let views = self.pods.iter().filter_map(|pod| pod.view.as_ref());
+        views.filter(|view| view.role == Role::Leader && view.leader.is_some()).max_by_key(|view| view.term)
     }
 
     /// Assesses the quorum from one node's view, and from the hosts and zones that Kubernetes knows.
@@ -251,8 +251,8 @@ impl Observed {
     /// Returns the member list from the leader or, if there is no leader, from the node with the most recent
     /// log.
     pub fn members(&self) -> &[Member] {
-        let view = self.pods.iter().filter_map(|pod| pod.view.as_ref());
-        let best = self.leader().or_else(|| view.max_by_key(|view| (view.term, view.last_index)));
+        let views = self.pods.iter().filter_map(|pod| pod.view.as_ref());
+        let best = self.leader().or_else(|| views.max_by_key(|view| (view.term, view.last_index)));
         best.map_or(&[], |view| &view.members)
     }
 
@@ -271,9 +271,8 @@ impl Observed {
     /// member at slot `except`.
     pub fn is_healthy_except(&self, size: u32, except: Option<u32>) -> bool {
         let Some(leader) = self.leader() else { return false };
-        let slots: Vec<u32> = leader.members.iter().map(|member| member.slot).collect();
-        slots == (0..size).collect::<Vec<_>>()
-            && self.unhealthy(size).iter().all(|slot| Some(*slot) == except)
+        let has_all_slots = leader.members.iter().map(|member| member.slot).eq(0..size);
+        has_all_slots && self.unhealthy(size).iter().all(|slot| Some(*slot) == except)
     }
 
     /// Returns the slots below `size` that lack a ready Pod, or a healthy voter according to the leader.

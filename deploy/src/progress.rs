@@ -35,23 +35,24 @@ impl Progress {
         }
     }
 
-    /// Polls the installation until `holds` returns true. On a timeout, the error names the awaited condition
-    /// (`what`) and the last observed state.
+    /// Polls the installation until `is_reached` returns true. On a timeout, the error names the awaited
+    /// condition (`what`) and the last observed state.
     pub async fn wait(
         &mut self,
         context: &Context,
         what: &str,
         timeout: Duration,
-        holds: impl Fn(&Observed) -> bool,
+        is_reached: impl Fn(&Observed) -> bool,
     ) -> Outcome<Observed> {
         let until = Instant::now() + timeout;
         loop {
             let seen = context.observe().await;
             match &seen {
-                Ok(observed) if holds(observed) => return Ok(observed.clone()),
+                Ok(observed) if is_reached(observed) => return Ok(observed.clone()),
                 Ok(observed) => self.say(&format!("waiting for {what}: {}", observed.summary())),
                 Err(Failure(why)) => self.say(&format!("waiting for {what}: {why}")),
             }
+
             if Instant::now() >= until {
                 let last = seen.map_or_else(|Failure(why)| why, |observed| observed.summary());
                 return Err(Failure(format!(

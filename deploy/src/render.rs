@@ -34,34 +34,8 @@ pub struct Args {
 
 /// Renders the installation's Kubernetes objects as multi-document YAML.
 pub fn render(args: &Args, name: &str, namespace: Option<&str>) -> Outcome<String> {
-    if ![1, 3, 5].contains(&args.size) {
-        return Err(Failure(format!(
-            "--size {}: must be 1, 3 or 5; you can scale to another number later",
-            args.size
-        )));
-    }
-
-    if split_image(&args.image).1.is_empty() {
-        return Err(Failure(format!("--image {}: must be REPOSITORY:TAG", args.image)));
-    }
     let namespace = namespace.unwrap_or("default");
-    for (what, value, length_max) in [("name", name, 40), ("namespace", namespace, 63)] {
-        if !is_label(value, length_max) {
-            return Err(Failure(format!(
-                "{what} {value}: must be 1 to {length_max} lower-case letters, digits and dashes"
-            )));
-        }
-    }
-    let fits = |b: u8| b.is_ascii_alphanumeric() || b"-._/:@".contains(&b);
-    if !args.image.bytes().all(fits) {
-        return Err(Failure(format!("--image {} contains invalid characters", args.image)));
-    }
-    if !is_quantity(&args.storage) {
-        let storage = &args.storage;
-        return Err(Failure(format!(
-            "--storage {storage}: write it as Kubernetes does, such as 10Gi or 10G"
-        )));
-    }
+    validate(args, name, namespace)?;
 
     let mut spec = ClusterSpec { replica_count: args.size, ..ClusterSpec::default() };
     spec.persistence.size.0.clone_from(&args.storage);
@@ -76,23 +50,55 @@ pub fn render(args: &Args, name: &str, namespace: Option<&str>) -> Outcome<Strin
         image_with_inline_roles: None,
         manager: MANAGER,
     };
-    let mut template = installation.pod_template()?;
+
     // Released versions print this label, and removing it would restart the Pods.
-    template
-        .metadata
-        .get_or_insert_default()
-        .labels
-        .get_or_insert_default()
-        .insert(MANAGED_BY.into(), MANAGER.into());
+    let mut template = installation.pod_template()?;
+    let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
+    labels.insert(MANAGED_BY.into(), MANAGER.into());
+
     let mut objects = [installation.node_state(), installation.supporting(&template)?].concat();
     objects.push(erase(&installation.stateful_set(&template)));
     objects.sort_by_key(|object| {
         KINDS.iter().position(|kind| object.types.as_ref().is_some_and(|it| it.kind == *kind))
     });
+
     let documents: Result<Vec<String>, _> = objects.iter().map(serde_yaml::to_string).collect();
     Ok(documents.map_err(|error| Failure(error.to_string()))?.join("---\n"))
 }
 
+/// Rejects arguments that would produce invalid objects.
+fn validate(args: &Args, name: &str, namespace: &str) -> Outcome<()> {
+    let Args { size, image, storage } = args;
+    if ![1, 3, 5].contains(size) {
+        return Err(Failure(format!(
+            "--size {size}: must be 1, 3 or 5; you can scale to another number later"
+        )));
+    }
+    if split_image(image).1.is_empty() {
+        return Err(Failure(format!("--image {image}: must be REPOSITORY:TAG")));
+    }
+
+    for (what, value, length_max) in [("name", name, 40), ("namespace", namespace, 63)] {
+        if !is_label(value, length_max) {
+            return Err(Failure(format!(
+                "{what} {value}: must be 1 to {length_max} lower-case letters, digits and dashes"
+            )));
+        }
+    }
+
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._/:@".contains(&byte);
+    if !image.bytes().all(is_allowed) {
+        return Err(Failure(format!("--image {image} contains invalid characters")));
+    }
+    if !is_quantity(storage) {
+        return Err(Failure(format!(
+            "--storage {storage}: write it as Kubernetes does, such as 10Gi or 10G"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns whether `text` is a DNS label (RFC 1123) of at most `length_max` characters.
 fn is_label(text: &str, length_max: usize) -> bool {
     let fits = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let has_length = (1..=length_max).contains(&text.len());

@@ -15,6 +15,7 @@ pub(crate) fn installation(replicas: u32, members: &str, leader: Option<u32>) ->
             .find(|member| member.slot == slot)
             .is_none_or(|member| member.health == Health::Healthy)
     };
+
     let pods = (0..replicas).map(|ordinal| Pod {
         ordinal,
         revision: "old".into(),
@@ -25,6 +26,7 @@ pub(crate) fn installation(replicas: u32, members: &str, leader: Option<u32>) ->
         node: Some(format!("node-{ordinal}")),
         ..Pod::default()
     });
+
     let claims = (0..replicas).map(|ordinal| Claim {
         name: format!("data-balsa-{ordinal}"),
         ordinal,
@@ -36,6 +38,7 @@ pub(crate) fn installation(replicas: u32, members: &str, leader: Option<u32>) ->
         pending_class: None,
         is_protected: true,
     });
+
     Observed {
         namespace: "default".into(),
         name: "balsa".into(),

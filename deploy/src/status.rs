@@ -9,7 +9,7 @@ mod roles;
 
 pub(crate) use kubernetes::{SHARED_SERVICES_ADVICE, shared_services};
 
-use crate::observed::{Observed, Pod};
+use crate::observed::{Claim, Observed, Pod};
 use balsa_wire::backup_status::{BACKUP_OLD, BackupStatus};
 use balsa_wire::cluster::{Health, MembershipKind};
 use balsa_wire::verdict::{self, AT_RISK, Tone, Verdict};
@@ -103,6 +103,7 @@ pub fn diagnose(observed: &Observed) -> Report {
     let backups =
         BackupStatus::merge(observed.pods.iter().filter(is_member).filter_map(|pod| pod.backups.as_ref()));
 
+    // Combine the leader's assessment of the quorum with the findings that each node reports.
     let (quorum, reported) = leader.map(|view| observed.assess_quorum(view)).unzip();
     let mut reported = reported.unwrap_or_default();
     let leader_first = leader.and_then(|view| observed.pod(view.slot)).into_iter().chain(&observed.pods);
@@ -159,45 +160,43 @@ fn describe(finding: &verdict::Finding, observed: &Observed) -> Finding {
     Finding { severity, what: sentences.join(" "), next: steps.join(" ") }
 }
 
+/// Returns a row for each slot that has a Pod, a member or a volume claim.
 fn rows(observed: &Observed) -> Vec<Row> {
-    let members = observed.members();
     let mut slots: Vec<u32> = observed.pods.iter().map(|pod| pod.ordinal).collect();
-    slots.extend(members.iter().map(|member| member.slot));
+    slots.extend(observed.members().iter().map(|member| member.slot));
     slots.extend(observed.claims.iter().map(|claim| claim.ordinal));
     slots.sort_unstable();
     slots.dedup();
-    let row = |slot: u32| {
-        let pod = observed.pod(slot);
-        let member = members.iter().find(|member| member.slot == slot);
-        let phase =
-            pod.and_then(|pod| pod.view.as_ref()).map(|view| format!("{:?}", view.phase).to_lowercase());
-        let role = member.map(|member| match member.membership {
-            _ if member.leader => "leader".to_owned(),
-            MembershipKind::Voter => "voter".to_owned(),
-            _ => "learner".to_owned(),
-        });
-        Row {
-            slot,
-            member: member.map(|member| member.id.clone()),
-            role: role.or(phase).unwrap_or_else(|| "no member".into()),
-            health: member.map_or("-", |member| health(member.health)).to_owned(),
-            lag: member.and_then(|member| member.lag),
-            version: member.and_then(|member| member.version.clone()),
-            pod: pod.map_or_else(|| "none".to_owned(), pod_state),
-            on: pod.and_then(|pod| pod.node.clone()),
-            volume: observed.claims.iter().find(|claim| claim.ordinal == slot).map_or_else(
-                || "none".to_owned(),
-                |claim| {
-                    if claim.bound {
-                        claim.capacity.clone().unwrap_or_else(|| "bound".into())
-                    } else {
-                        "not bound".into()
-                    }
-                },
-            ),
-        }
+    slots.into_iter().map(|slot| row(observed, slot)).collect()
+}
+
+fn row(observed: &Observed, slot: u32) -> Row {
+    let pod = observed.pod(slot);
+    let member = observed.members().iter().find(|member| member.slot == slot);
+
+    let role = match (member, pod.and_then(|pod| pod.view.as_ref())) {
+        (Some(member), _) if member.leader => "leader".to_owned(),
+        (Some(member), _) if member.membership == MembershipKind::Voter => "voter".to_owned(),
+        (Some(_), _) => "learner".to_owned(),
+        (None, Some(view)) => format!("{:?}", view.phase).to_lowercase(),
+        (None, None) => "no member".to_owned(),
     };
-    slots.into_iter().map(row).collect()
+
+    Row {
+        slot,
+        member: member.map(|member| member.id.clone()),
+        role,
+        health: member.map_or("-", |member| health(member.health)).to_owned(),
+        lag: member.and_then(|member| member.lag),
+        version: member.and_then(|member| member.version.clone()),
+        pod: pod.map_or_else(|| "none".to_owned(), pod_state),
+        on: pod.and_then(|pod| pod.node.clone()),
+        volume: observed.claim(slot).map_or("none", volume_state).to_owned(),
+    }
+}
+
+fn volume_state(claim: &Claim) -> &str {
+    if claim.bound { claim.capacity.as_deref().unwrap_or("bound") } else { "not bound" }
 }
 
 fn health(health: Health) -> &'static str {
@@ -231,36 +230,45 @@ impl fmt::Display for Report {
             writeln!(f, "backup    {}", backups::summary(status))?;
             status.notes.iter().try_for_each(|note| writeln!(f, "          {note}"))?;
         }
+
         writeln!(f)?;
-        let head =
-            ["SLOT", "ROLE", "HEALTH", "LAG", "VERSION", "POD", "ON", "VOLUME", "MEMBER"].map(str::to_owned);
-        let dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
-        let mut table = vec![head];
-        table.extend(self.rows.iter().map(|row| {
-            [
-                row.slot.to_string(),
-                row.role.clone(),
-                row.health.clone(),
-                dash(row.lag.map(|lag| lag.to_string())),
-                dash(row.version.clone()),
-                row.pod.clone(),
-                dash(row.on.clone()),
-                row.volume.clone(),
-                dash(row.member.clone()),
-            ]
-        }));
-        let widths: [usize; 9] =
-            std::array::from_fn(|at| table.iter().map(|row| row[at].len()).max().unwrap_or(0));
-        for row in &table {
-            let cells: Vec<String> =
-                row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-            writeln!(f, "{}", cells.join("  ").trim_end())?;
-        }
+        write_table(f, &self.rows)?;
         writeln!(f)?;
+
         let lines = self.findings.iter().map(ToString::to_string);
         let verdict = self.verdict.iter().map(|Verdict { title, text, .. }| format!("{title} {text}"));
         write!(f, "{}", verdict.chain(lines).collect::<Vec<_>>().join("\n"))
     }
+}
+
+/// Writes the status table, with each column as wide as its longest cell.
+fn write_table(f: &mut fmt::Formatter<'_>, rows: &[Row]) -> fmt::Result {
+    let head =
+        ["SLOT", "ROLE", "HEALTH", "LAG", "VERSION", "POD", "ON", "VOLUME", "MEMBER"].map(str::to_owned);
+    let dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
+    let mut table = vec![head];
+    table.extend(rows.iter().map(|row| {
+        [
+            row.slot.to_string(),
+            row.role.clone(),
+            row.health.clone(),
+            dash(row.lag.map(|lag| lag.to_string())),
+            dash(row.version.clone()),
+            row.pod.clone(),
+            dash(row.on.clone()),
+            row.volume.clone(),
+            dash(row.member.clone()),
+        ]
+    }));
+
+    let widths: [usize; 9] =
+        std::array::from_fn(|at| table.iter().map(|row| row[at].len()).max().unwrap_or(0));
+    for row in &table {
+        let cells: Vec<String> =
+            row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        writeln!(f, "{}", cells.join("  ").trim_end())?;
+    }
+    Ok(())
 }
 
 impl fmt::Display for Finding {

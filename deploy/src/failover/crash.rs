@@ -24,8 +24,11 @@ pub(super) struct Crash {
 impl Crash {
     /// Kills the node in `slot` with SIGKILL.
     pub(super) async fn inject(context: &Context, slot: u32) -> Outcome<Crash> {
-        let (name, restarts) = (context.pod_name(slot), container(context, slot).await?.restart_count);
-        let (action, at) = (format!("kill the node in {name}"), Instant::now());
+        let name = context.pod_name(slot);
+        let restarts = container(context, slot).await?.restart_count;
+        let action = format!("kill the node in {name}");
+
+        let at = Instant::now();
         let exec = async {
             let params = AttachParams::default().container(CONTAINER).stdout(false);
             let mut process = context.pods().exec(&name, ["/balsa-node", "crash"], &params).await?;
@@ -36,6 +39,7 @@ impl Crash {
             }
             Ok::<_, kube::Error>(output)
         };
+
         let output =
             tokio::time::timeout(EXEC_TIMEOUT, exec).await.map_err(|error| failed(&action, &error))?;
         let output = output.map_err(|error| failed(&action, &format!("{error}; set failoverTest.crash")))?;

@@ -23,6 +23,8 @@ pub(crate) fn difference(desired: &Value, stored: &Value) -> Option<String> {
                 || quantity(&text(desired)).is_some_and(|amount| quantity(&text(stored)) == Some(amount))
         }
     };
+
+    // The path of a differing value is empty here, and the callers prepend their keys.
     (!is_same).then(String::new)
 }
 
@@ -30,6 +32,7 @@ pub(crate) fn difference(desired: &Value, stored: &Value) -> Option<String> {
 pub(crate) fn quantity(text: &str) -> Option<u128> {
     let number = text.trim_end_matches(char::is_alphabetic);
     let unit = &text[number.len()..];
+
     let power = |units: [&str; 7]| (0..).zip(units).find_map(|(power, name)| (name == unit).then_some(power));
     let factor = match power(["", "k", "M", "G", "T", "P", "E"]) {
         Some(power) => 1000_f64.powi(power),

@@ -2,10 +2,12 @@
 
 use super::compare::{quantity, text};
 use super::{Installation, given, parse, roles, typed};
-use crate::resource::RESERVED_SETTINGS;
+use crate::resource::{ClusterSpec, RESERVED_SETTINGS};
 use crate::{Failure, Outcome};
 use k8s_openapi::DeepMerge;
-use k8s_openapi::api::core::v1::{EnvVar, PodTemplateSpec, ResourceRequirements, Volume, VolumeMount};
+use k8s_openapi::api::core::v1::{
+    EnvVar, PodSpec, PodTemplateSpec, ResourceRequirements, Volume, VolumeMount,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -19,30 +21,9 @@ impl Installation<'_> {
     pub(crate) fn pod_template(&self) -> Outcome<PodTemplateSpec> {
         let (volumes, mounts) = self.volumes();
         let image = self.image()?;
-        let probe = |path: &str, period: u32, timeout: u32, failures: u32| {
-            json!({
-                "httpGet": {"path": path, "port": "client"},
-                "periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures,
-            })
-        };
-        let container = json!({
-            "name": CONTAINER,
-            "image": image,
-            "imagePullPolicy": given(&self.spec.image.pull_policy).unwrap_or("IfNotPresent"),
-            "args": ["serve"],
-            "terminationMessagePolicy": "FallbackToLogsOnError",
-            "ports": self.ports().map(|(name, port)| json!({"name": name, "containerPort": port})).collect::<Value>(),
-            "env": ([self.node_variables(&image), self.backup_variables(), self.settings()?].concat()),
-            "lifecycle": {"preStop": {"exec": {"command": ["/balsa-node", "pre-stop"]}}},
-            "startupProbe": probe("/livez", 1, 2, 120),
-            "livenessProbe": probe("/livez", 10, 5, 6),
-            "readinessProbe": probe("/readyz", 2, 2, 3),
-            "resources": self.resources()?,
-            "securityContext": {
-                "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]},
-            },
-            "volumeMounts": mounts,
-        });
+        let container = self.container(&image, &mounts)?;
+
+        // Prefer a different host and zone for each member, without requiring them.
         let spread = ["kubernetes.io/hostname", "topology.kubernetes.io/zone"].map(|key| {
             json!({
                 "maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "ScheduleAnyway",
@@ -52,12 +33,14 @@ impl Installation<'_> {
         let other_host = json!({"weight": 100, "podAffinityTerm": {
             "topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": self.labels("node")},
         }});
+
         let mut annotations = json!({"kubectl.kubernetes.io/default-container": CONTAINER});
         if self.follows_roles(&image) {
             annotations[roles::FOLLOWS] = json!("true");
         }
         let pull_secrets: Vec<Value> = self.pull_secrets.iter().map(|name| json!({"name": name})).collect();
         let user = self.spec.fixed_user.then_some(65532);
+
         self.apply_overlay(typed(json!({
             "metadata": {
                 "labels": self.labels("node"),
@@ -82,10 +65,40 @@ impl Installation<'_> {
         })))
     }
 
+    /// Builds the node's container.
+    fn container(&self, image: &str, mounts: &[VolumeMount]) -> Outcome<Value> {
+        let probe = |path: &str, period: u32, timeout: u32, failures: u32| {
+            json!({
+                "httpGet": {"path": path, "port": "client"},
+                "periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures,
+            })
+        };
+
+        Ok(json!({
+            "name": CONTAINER,
+            "image": image,
+            "imagePullPolicy": given(&self.spec.image.pull_policy).unwrap_or("IfNotPresent"),
+            "args": ["serve"],
+            "terminationMessagePolicy": "FallbackToLogsOnError",
+            "ports": self.ports().map(|(name, port)| json!({"name": name, "containerPort": port})).collect::<Value>(),
+            "env": ([self.node_variables(image), self.backup_variables(), self.settings()?].concat()),
+            "lifecycle": {"preStop": {"exec": {"command": ["/balsa-node", "pre-stop"]}}},
+            "startupProbe": probe("/livez", 1, 2, 120),
+            "livenessProbe": probe("/livez", 10, 5, 6),
+            "readinessProbe": probe("/readyz", 2, 2, 3),
+            "resources": self.resources()?,
+            "securityContext": {
+                "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]},
+            },
+            "volumeMounts": mounts,
+        }))
+    }
+
     /// Merges `podTemplate` into `template`. The overlay cannot change a node's identity or the place of its
     /// data.
     fn apply_overlay(&self, mut template: PodTemplateSpec) -> Outcome<PodTemplateSpec> {
         let mut overlay = json!(self.spec.pod_template);
+
         // `kubectl apply` would drop a null that is meant to remove a default.
         if let Some(Value::Object(context)) = overlay.pointer_mut("/spec/securityContext")
             && context.get("$patch") == Some(&json!("replace"))
@@ -93,41 +106,16 @@ impl Installation<'_> {
             context.remove("$patch");
             template.spec.get_or_insert_default().security_context = None;
         }
+
         let overlay: PodTemplateSpec = parse("podTemplate", &overlay)?;
-        let reject = |why: &str| Err(Failure(format!("podTemplate {why}")));
-        let spec = overlay.spec.clone().unwrap_or_default();
-        if spec.service_account_name.is_some() {
-            return reject(
-                "cannot set serviceAccountName: the nodes need the permissions of their own account",
-            );
-        }
-        if spec.termination_grace_period_seconds.is_some_and(|seconds| seconds < 15) {
-            return reject("must allow a terminationGracePeriodSeconds of at least 15");
-        }
-        for container in &spec.containers {
-            if container.name != CONTAINER {
-                if container.image.is_none() {
-                    return reject("has a container without an image: the node's container is named balsa");
-                }
-                continue;
-            }
-            if container.image.is_some() || container.command.is_some() || container.args.is_some() {
-                return reject("cannot set the node's image, command or args: use image and config");
-            }
-            if container.volume_mounts.iter().flatten().any(|mount| mount.mount_path.starts_with(DATA_MOUNT))
-            {
-                return reject("cannot mount anything in /var/lib/balsa, which holds the data");
-            }
-            container
-                .env
-                .iter()
-                .flatten()
-                .try_for_each(|variable| reject_reserved("podTemplate", &variable.name))?;
+        if let Some(spec) = &overlay.spec {
+            check_overlay(spec)?;
         }
         template.merge_from(overlay);
         Ok(template)
     }
 
+    /// Returns the nodes' image. Fails if its version is too old for the backup settings.
     fn image(&self) -> Outcome<String> {
         let (default_name, default_tag) = split_image(self.default_image);
         let (name, own_tag) = split_image(given(&self.spec.image.repository).unwrap_or(default_name));
@@ -136,8 +124,9 @@ impl Installation<'_> {
             Some(tag) => format!(":{tag}"),
             None => given(own_tag).unwrap_or(default_tag).to_owned(),
         };
+
         // An older node would ignore these fields, and take no backups or start empty.
-        let (backup, restore) = (&self.spec.backup, &self.spec.restore);
+        let ClusterSpec { backup, restore, .. } = self.spec;
         let (fields, values) = match tag.trim_start_matches([':', 'v']).get(..4) {
             Some("0.1.") => ("backup.to and restore.from", [&*backup.to, &restore.from]),
             Some("0.2.") => ("backup.retention and restore.cluster", [&*backup.retention, &restore.cluster]),
@@ -149,11 +138,14 @@ impl Installation<'_> {
         Ok(format!("{name}{tag}"))
     }
 
+    /// Merges the spec's resources into the defaults, and validates the result.
     fn resources(&self) -> Outcome<ResourceRequirements> {
         const MEBIBYTE: u128 = 1000 << 20; // in thousandths
         let mut resources: ResourceRequirements =
             typed(json!({"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"memory": "1Gi"}}));
         resources.merge_from(parse("resources", &json!(self.spec.resources))?);
+
+        // Kubernetes would accept `512m` of memory, but it means about half a byte.
         for (name, amount) in resources.requests.iter().chain(&resources.limits).flatten() {
             if quantity(&amount.0).is_none_or(|amount| name == "memory" && amount < MEBIBYTE) {
                 let example = if name == "cpu" { "500m or 2" } else { "512Mi or 2Gi" };
@@ -163,6 +155,7 @@ impl Installation<'_> {
                 )));
             }
         }
+
         for (name, request) in resources.requests.iter().flatten() {
             let limit = resources.limits.as_ref().and_then(|limits| limits.get(name));
             if let Some(limit) = limit.filter(|limit| quantity(&limit.0) < quantity(&request.0)) {
@@ -176,9 +169,6 @@ impl Installation<'_> {
     }
 
     fn node_variables(&self, image: &str) -> Vec<EnvVar> {
-        let (host, domain, security) = (&self.spec.listen_host, self.pod_domain(), &self.spec.security);
-        let peers: Vec<String> =
-            (0..self.initial_size).map(|slot| format!("{slot}={}-{slot}.{domain}:3300", self.name)).collect();
         let field = |name: &str, path: &str| {
             typed(json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}))
         };
@@ -186,6 +176,8 @@ impl Installation<'_> {
             field("POD_NAME", "metadata.name"),
             field("BALSA_SLOT", "metadata.labels['apps.kubernetes.io/pod-index']"),
         ];
+
+        // A topology from `config` takes precedence over the Pod's own host and zone.
         for (variable, path) in [
             ("BALSA_TOPOLOGY_HOST", "spec.nodeName"),
             ("BALSA_TOPOLOGY_ZONE", "metadata.labels['topology.kubernetes.io/zone']"),
@@ -194,6 +186,12 @@ impl Installation<'_> {
                 env.push(field(variable, path));
             }
         }
+
+        let host = &self.spec.listen_host;
+        let domain = self.pod_domain();
+        let security = &self.spec.security;
+        let peers: Vec<String> =
+            (0..self.initial_size).map(|slot| format!("{slot}={}-{slot}.{domain}:3300", self.name)).collect();
         env.extend(variables(&[
             ("BALSA_INITIAL_PEERS", Some(&peers.join(","))),
             ("BALSA_DATA", Some(&format!("{DATA_MOUNT}/data"))),
@@ -215,11 +213,12 @@ impl Installation<'_> {
     }
 
     fn backup_variables(&self) -> Vec<EnvVar> {
-        let (backup, restore) = (&self.spec.backup, &self.spec.restore);
-        let (to, from) = (given(&backup.to), given(&restore.from));
+        let ClusterSpec { backup, restore, .. } = self.spec;
+        let to = given(&backup.to);
         let ca = given(&backup.ca_config_map).map(|name| format!("/etc/balsa/configmaps/{name}/ca.crt"));
         let key = given(&backup.key_secret).map(|name| format!("/etc/balsa/secrets/{name}/backup.key"));
         let endpoint = if backup.workload_identity { "AWS_ENDPOINT_URL_S3" } else { "AWS_ENDPOINT_URL" };
+
         let mut env = variables(&[
             ("AWS_CA_BUNDLE", ca.as_deref()),
             (endpoint, given(&backup.endpoint)),
@@ -232,8 +231,10 @@ impl Installation<'_> {
             ("BALSA_BACKUP_TO", to),
             ("BALSA_RESTORE_ALLOW_EMPTY", restore.allow_empty.then_some("true")),
             ("BALSA_RESTORE_CLUSTER", given(&restore.cluster)),
-            ("BALSA_RESTORE_FROM", from),
+            ("BALSA_RESTORE_FROM", given(&restore.from)),
         ]);
+
+        // The Secret provides the credentials, and the endpoint and region unless the spec has them.
         let Some(secret) = given(&backup.secret) else { return env };
         let mut keys = vec!["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
         if backup.endpoint.is_empty() {
@@ -264,9 +265,11 @@ impl Installation<'_> {
     }
 
     fn volumes(&self) -> (Vec<Volume>, Vec<VolumeMount>) {
-        let (backup, security) = (&self.spec.backup, &self.spec.security);
-        let (mut volumes, mut mounts) =
-            (Vec::new(), vec![typed(json!({"name": "data", "mountPath": DATA_MOUNT}))]);
+        let ClusterSpec { backup, security, .. } = self.spec;
+
+        // The data volume comes from the StatefulSet's claim template, so it needs only a mount.
+        let mut volumes = Vec::new();
+        let mut mounts = vec![typed(json!({"name": "data", "mountPath": DATA_MOUNT}))];
         let mut mount = |path: &str, volume: Value| {
             let volume: Volume = typed(volume);
             let read_only = volume.persistent_volume_claim.is_none().then_some(true);
@@ -274,6 +277,7 @@ impl Installation<'_> {
             volumes.push(volume);
         };
         let item = |key: &str| json!({"key": key, "path": key});
+
         let certificate = given(&security.tls_secret)
             .map(|name| json!({"secret": {"name": name, "items": [item("tls.crt"), item("tls.key")]}}));
         let ca = given(&security.client_ca)
@@ -282,6 +286,7 @@ impl Installation<'_> {
         if !sources.is_empty() {
             mount("/etc/balsa/tls", json!({"name": "tls", "projected": {"sources": sources}}));
         }
+
         if let Some(name) = given(&backup.key_secret) {
             let secret = json!({"secretName": name, "items": [item("backup.key")], "optional": true});
             mount(&format!("/etc/balsa/secrets/{name}"), json!({"name": "backup-key", "secret": secret}));
@@ -293,9 +298,42 @@ impl Installation<'_> {
         if let Some(name) = given(&backup.existing_claim) {
             mount("/backups", json!({"name": "backups", "persistentVolumeClaim": {"claimName": name}}));
         }
+
         volumes.sort_by_key(|volume| volume.name == "tls"); // the chart's order
         (volumes, mounts)
     }
+}
+
+/// Rejects the parts of `podTemplate` that would change a node's identity, its data or its shutdown.
+fn check_overlay(spec: &PodSpec) -> Outcome<()> {
+    let reject = |why: &str| Err(Failure(format!("podTemplate {why}")));
+    if spec.service_account_name.is_some() {
+        return reject("cannot set serviceAccountName: the nodes need the permissions of their own account");
+    }
+    if spec.termination_grace_period_seconds.is_some_and(|seconds| seconds < 15) {
+        return reject("must allow a terminationGracePeriodSeconds of at least 15");
+    }
+
+    for container in &spec.containers {
+        // Another container without an image was probably meant to be the node's.
+        if container.name != CONTAINER {
+            if container.image.is_none() {
+                return reject("has a container without an image: the node's container is named balsa");
+            }
+            continue;
+        }
+
+        if container.image.is_some() || container.command.is_some() || container.args.is_some() {
+            return reject("cannot set the node's image, command or args: use image and config");
+        }
+        if container.volume_mounts.iter().flatten().any(|mount| mount.mount_path.starts_with(DATA_MOUNT)) {
+            return reject("cannot mount anything in /var/lib/balsa, which holds the data");
+        }
+        for variable in container.env.iter().flatten() {
+            reject_reserved("podTemplate", &variable.name)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the variable for a field of `config`, which may also be spelled as its flag or its variable.

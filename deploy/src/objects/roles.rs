@@ -42,7 +42,7 @@ impl Installation<'_> {
     pub(super) fn roles_variable(&self, image: &str) -> Option<String> {
         let mut roles = Some(self.roles()).filter(|roles| *roles != json!({}))?;
         if self.follows_roles(image) {
-            roles = roles.get("anonymous").map_or_else(|| json!({}), |_| json!({"anonymous": {}}));
+            roles = if roles.get("anonymous").is_some() { json!({"anonymous": {}}) } else { json!({}) };
         }
         Some(roles.to_string())
     }
@@ -51,7 +51,9 @@ impl Installation<'_> {
 /// Returns whether a version reads the annotation, or `None` if `version` is no version number.
 pub(crate) fn version_follows(version: &str) -> Option<bool> {
     let mut numbers = version.split(['.', '-', '@']).map(|part| part.parse::<u32>().ok());
-    let (major, minor, _patch) = (numbers.next()??, numbers.next()??, numbers.next()??);
+    let major = numbers.next()??;
+    let minor = numbers.next()??;
+    let _patch = numbers.next()??;
     Some((major, minor) >= (0, 5))
 }
 

@@ -38,6 +38,7 @@ pub(super) fn bootstrap(observed: &Observed, set: &Set) -> Finding {
         observed.pods.iter().map(|pod| format!("{}-{}", observed.name, pod.ordinal)).collect();
     let delete = format!("`kubectl -n {} delete pod {}`", observed.namespace, pods.join(" "));
     let is_outdated = observed.pods.iter().any(|pod| pod.revision != set.revision);
+
     let next = match (&set.backups.restore_from, &set.backups.secret) {
         // The operator replaces these Pods itself.
         _ if set.is_managed => String::new(),
@@ -49,6 +50,7 @@ pub(super) fn bootstrap(observed: &Observed, set: &Set) -> Finding {
         }
         _ => String::new(),
     };
+
     match &set.backups.restore_from {
         Some(from) => Finding {
             severity: Severity::Critical,
