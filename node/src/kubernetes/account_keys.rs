@@ -10,7 +10,7 @@ use balsa_tls::jwt::ServiceAccountKeys;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,12 +25,12 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(600);
 pub fn follow_account_keys(
     config: &Config,
     api: Api,
-    folder: DiskDir,
+    dir: DiskDir,
     accounts: Arc<ServiceAccounts>,
 ) -> impl Future<Output = ()> + use<> {
     let issuers = config.kubernetes_issuers.iter().flat_map(|issuers| issuers.split(','));
     let issuers = issuers.map(str::trim).filter(|issuer| !issuer.is_empty()).map(str::to_owned).collect();
-    follow(api, config.kubernetes_jwks.clone(), issuers, folder, accounts)
+    follow(api, config.kubernetes_jwks.clone(), issuers, dir, accounts)
 }
 
 /// Refreshes the service account keys forever, from `file` if given and otherwise from the API server. Tokens
@@ -39,40 +39,42 @@ async fn follow(
     api: Api,
     file: Option<PathBuf>,
     issuers: Vec<String>,
-    folder: DiskDir,
+    dir: DiskDir,
     accounts: Arc<ServiceAccounts>,
 ) {
-    let read = |keys: &[u8]| {
+    let parse = |jwks: &[u8]| {
         let own_token = api.account_file("token").map_err(|error| error.to_string())?;
-        ServiceAccountKeys::new(keys, &own_token, &issuers, accounts.audience())
+        ServiceAccountKeys::new(jwks, &own_token, &issuers, accounts.audience())
     };
-    if let Ok(Ok(keys)) = fs::read(folder.path.join(CACHE_FILE)).map(|kept| read(&kept)) {
+
+    // Start with the cached keys, if they are usable, because the API server may be down.
+    if let Ok(Ok(keys)) = fs::read(dir.path.join(CACHE_FILE)).map(|jwks| parse(&jwks)) {
         accounts.learn(keys, false);
     }
-    let (mut kept, mut is_told) = (Bytes::new(), false);
+
+    let mut cached = Bytes::new();
+    let mut has_warned = false;
     loop {
-        let fetched = match &file {
-            Some(file) => fs::read(file)
-                .map(Bytes::from)
-                .map_err(|error| FileError { path: file.clone(), error }.into()),
-            None => api.account_keys().await,
-        };
-        match fetched.map_err(|error| error.to_string()).and_then(|keys| read(&keys).map(|read| (keys, read)))
-        {
-            Ok((keys, read)) => {
-                accounts.learn(read, true);
-                if keys != kept {
-                    if let Err(error) = durable_file::write(&folder, CACHE_FILE, &keys) {
+        let fetched = fetch(&api, file.as_deref()).await.map_err(|error| error.to_string());
+        match fetched.and_then(|jwks| parse(&jwks).map(|keys| (jwks, keys))) {
+            Ok((jwks, keys)) => {
+                accounts.learn(keys, true);
+                if jwks != cached {
+                    if let Err(error) = durable_file::write(&dir, CACHE_FILE, &jwks) {
                         tracing::warn!(%error, "cannot cache the service account keys in the data directory");
                     }
-                    kept = keys;
+                    cached = jwks;
                 }
-                is_told = false;
+                has_warned = false;
+
+                // A token with an unknown key ends the second wait early. The first one limits the rate of
+                // fetches.
                 tokio::time::sleep(FETCH_INTERVAL).await;
                 let _ = tokio::time::timeout(RENEW_INTERVAL, accounts.wanted()).await;
             }
             Err(why) => {
-                if !std::mem::replace(&mut is_told, true) {
+                if !has_warned {
+                    has_warned = true;
                     tracing::warn!(
                         why,
                         "cannot fetch the service account keys; only tokens signed with a cached key are accepted"
@@ -83,6 +85,13 @@ async fn follow(
             }
         }
     }
+}
+
+/// Returns the JSON Web Key Set from `file` if given, and otherwise from the API server.
+async fn fetch(api: &Api, file: Option<&Path>) -> Result<Bytes, ApiError> {
+    let Some(file) = file else { return api.account_keys().await };
+    let jwks = fs::read(file).map_err(|error| FileError { path: file.to_owned(), error })?;
+    Ok(Bytes::from(jwks))
 }
 
 impl Api {

@@ -183,8 +183,8 @@ impl Api {
 
     /// Reads this Pod's StatefulSet.
     pub async fn stateful_set(&self) -> StatefulSetLookup {
-        let asked = async { self.call(Method::GET, &self.stateful_set_path()?, None).await };
-        match asked.await {
+        let request = async { self.call(Method::GET, &self.stateful_set_path()?, None).await };
+        match request.await {
             Ok((StatusCode::OK, body)) => read_stateful_set(&body),
             Ok((StatusCode::NOT_FOUND, _)) => StatefulSetLookup::Missing,
             Ok((status, body)) => {
@@ -278,6 +278,7 @@ impl Api {
         }
     }
 
+    /// Sends one request on a new connection, and returns the response. `patch` is a JSON merge patch.
     pub(super) async fn call(
         &self,
         method: Method,
@@ -296,28 +297,34 @@ impl Api {
                 .header(header::CONTENT_TYPE, "application/merge-patch+json")
                 .body(Full::new(patch.map_or_else(Bytes::new, |patch| patch.to_string().into())))
                 .map_err(HttpError::from)?;
-            let found = resolve::resolve(address).await?;
-            let stream = TcpStream::connect(&found[..]).await?;
+
+            let resolved = resolve::resolve(address).await?;
+            let stream = TcpStream::connect(&resolved[..]).await?;
             if scheme == "http" {
                 return Ok(request::send(stream, request).await?);
             }
+
+            // The certificate names the host without its port, and an IPv6 address without brackets.
             let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
             let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
             let name = ServerName::try_from(host).map_err(io::Error::other)?;
             let stream = self.tls()?.connect(name, stream).await?;
             Ok(request::send(stream, request).await?)
         };
+
         let result =
             tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or(Err(RequestError::Timeout(TIMEOUT)));
         result.map_err(|error| ApiError::Request(self.url.to_string(), error))
     }
 
+    /// Creates a TLS connector that trusts only the service account's CA certificates.
     fn tls(&self) -> Result<TlsConnector, RequestError> {
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(self.account_file("ca.crt")?.as_bytes()) {
             let certificate = certificate.map_err(|error| RequestError::Ca(error.into()))?;
             roots.add(certificate).map_err(|error| RequestError::Ca(error.into()))?;
         }
+
         let provider = Arc::new(crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -352,6 +359,7 @@ fn read_mark(body: &Bytes) -> Result<MarkContents, ApiError> {
         |error: Box<dyn Error + Send + Sync>| ApiError::Parse("the bootstrap marker".to_owned(), error);
     let object: ConfigMapObject = serde_json::from_slice(body).map_err(|error| malformed(error.into()))?;
     let MarkData { cluster, given_up } = object.data.unwrap_or_default();
+
     let ids = given_up.split(',').map(str::trim).filter(|id| !id.is_empty());
     let ids = ids.map(|id| u64::from_str_radix(id, 16).map(ClusterId));
     let given_up = ids.collect::<Result<_, _>>().map_err(|error| malformed(error.into()))?;

@@ -92,7 +92,7 @@ impl StatefulSetLookup {
 
 impl StatefulSet {
     fn wants(&self, slot: u32) -> bool {
-        slot.checked_sub(self.first_ordinal).is_some_and(|place| place < self.replicas)
+        slot.checked_sub(self.first_ordinal).is_some_and(|offset| offset < self.replicas)
     }
 }
 
@@ -137,7 +137,7 @@ impl fmt::Display for NoChangeReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             NoChangeReason::AllWanted => write!(f, "every member has a Pod in the StatefulSet"),
-            NoChangeReason::Inconclusive(unsaid) => unsaid.fmt(f),
+            NoChangeReason::Inconclusive(why) => why.fmt(f),
             NoChangeReason::JustChanged => write!(f, "the StatefulSet has changed just now"),
             NoChangeReason::NoVoterStays => write!(f, "none of the remaining members is a voter yet"),
             NoChangeReason::NobodyTakesOver => {
@@ -152,17 +152,24 @@ impl fmt::Display for NoChangeReason {
 pub fn decide(seen: &StatefulSetLookup, unchanged_for: Duration, status: &Status) -> Decision {
     let set = match seen.conclusive() {
         Ok(set) => set,
-        Err(unsaid) => return Decision::NoChange(NoChangeReason::Inconclusive(unsaid)),
+        Err(why) => return Decision::NoChange(NoChangeReason::Inconclusive(why)),
     };
+
     let (staying, leaving): (Vec<&MemberStatus>, Vec<&MemberStatus>) =
         status.members.iter().partition(|member| set.wants(member.slot));
+
     // A member counts as responsive if the leader has heard from it recently, or if it is the leader.
     let responds = |member: &MemberStatus| status.node == Some(member.id) || member.active == Some(true);
+    // `false` sorts first, so learners leave before voters, and unresponsive members before responsive ones.
     let next = leaving.iter().min_by_key(|member| (member.voter, responds(member), Reverse(member.slot)));
     let Some(next) = next else { return Decision::NoChange(NoChangeReason::AllWanted) };
+
     if !staying.iter().any(|member| member.voter) {
         return Decision::NoChange(NoChangeReason::NoVoterStays);
     }
+
+    // A leader that is scaled in hands over to the most up-to-date voter that stays. That removes no member,
+    // so it needs no delay.
     if leaving.iter().any(|member| status.node == Some(member.id)) {
         let successors = staying.iter().filter(|member| member.voter && responds(member));
         return match successors.max_by_key(|member| (member.match_index, Reverse(member.slot))) {
@@ -170,6 +177,7 @@ pub fn decide(seen: &StatefulSetLookup, unchanged_for: Duration, status: &Status
             None => Decision::NoChange(NoChangeReason::NobodyTakesOver),
         };
     }
+
     if unchanged_for < ENDPOINT_REMOVAL_DELAY {
         return Decision::NoChange(NoChangeReason::JustChanged);
     }

@@ -20,18 +20,18 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs forever. While this node is the leader, removes the members that were scaled in and repairs the
 /// bootstrap marker.
 pub async fn follow(api: Api, handle: Handle) {
-    let mut follower = Reconciler {
+    let mut reconciler = Reconciler {
         api,
         handle,
         term: Term(0),
         wanted: None,
         since: Instant::now(),
         marked: false,
-        told: LastWarning::default(),
+        change_warning: LastWarning::default(),
         mark_warning: LastWarning::default(),
     };
     loop {
-        let interval = follower.turn().await;
+        let interval = reconciler.reconcile().await;
         tokio::time::sleep(interval).await;
     }
 }
@@ -48,7 +48,7 @@ struct Reconciler {
     /// Whether this leader has verified, in this term, that the bootstrap marker ConfigMap names this
     /// cluster.
     marked: bool,
-    told: LastWarning,
+    change_warning: LastWarning,
     mark_warning: LastWarning,
 }
 
@@ -65,62 +65,80 @@ impl LastWarning {
     }
 
     /// Clears the last warning, and returns whether there was one.
-    fn over(&mut self) -> bool {
+    fn clear(&mut self) -> bool {
         self.0.take().is_some()
     }
 }
 
 impl Reconciler {
-    async fn turn(&mut self) -> Duration {
+    /// Takes at most one step towards the StatefulSet's membership, and returns the delay before the next
+    /// call.
+    async fn reconcile(&mut self) -> Duration {
         let status = self.handle.status();
         if !leads(&status) {
             return POLL_INTERVAL;
         }
-        if std::mem::replace(&mut self.term, status.term) != status.term {
-            (self.wanted, self.marked) = (None, false);
-            (self.told, self.mark_warning) = (LastWarning::default(), LastWarning::default());
+        if self.term != status.term {
+            self.start_term(status.term);
         }
+
         self.maybe_mark().await;
         let seen = self.api.stateful_set().await;
+
         // The node's status may have changed during the Kubernetes API request, so read it again.
         let status = self.handle.status();
         if !leads(&status) {
             return POLL_INTERVAL;
         }
+
+        // Each change of the desired Pods restarts the delay before a removal.
         if let StatefulSetLookup::Found(set) = &seen {
             let wanted = Some((set.first_ordinal, set.replicas));
-            if std::mem::replace(&mut self.wanted, wanted) != wanted {
+            if self.wanted != wanted {
+                self.wanted = wanted;
                 self.since = Instant::now();
             }
         }
-        let decision = decide(&seen, self.since.elapsed(), &status);
-        let (request, what) = match decision {
+
+        match decide(&seen, self.since.elapsed(), &status) {
             Decision::NoChange(reason) => {
                 self.log_no_change(&reason);
-                return POLL_INTERVAL;
+                POLL_INTERVAL
             }
             Decision::Remove { id, slot } => {
-                (AdminRequest::Remove { id }, format!("remove the member at slot {slot} ({id})"))
+                let what = format!("remove the member at slot {slot} ({id})");
+                self.change(AdminRequest::Remove { id }, &what).await
             }
             Decision::HandOver { to, slot } => {
-                let request = AdminRequest::TransferLeadership { to: Some(to) };
-                (
-                    request,
-                    format!(
-                        "hand over leadership to slot {slot} ({to}), because this node's Pod was scaled in"
-                    ),
-                )
+                let what = format!(
+                    "hand over leadership to slot {slot} ({to}), because this node's Pod was scaled in"
+                );
+                self.change(AdminRequest::TransferLeadership { to: Some(to) }, &what).await
             }
-        };
+        }
+    }
+
+    /// Forgets what this node saw in an earlier term, because only a leader watches the StatefulSet.
+    fn start_term(&mut self, term: Term) {
+        self.term = term;
+        self.wanted = None;
+        self.marked = false;
+        self.change_warning = LastWarning::default();
+        self.mark_warning = LastWarning::default();
+    }
+
+    /// Requests the change that `what` describes, and returns the delay before the next step.
+    async fn change(&mut self, request: AdminRequest, what: &str) -> Duration {
         match self.handle.admin(request, Instant::now() + CHANGE_TIMEOUT).await {
             Ok(_) => {
                 tracing::info!("following the StatefulSet: done: {what}");
-                self.told.over();
+                self.change_warning.clear();
                 NEXT_INTERVAL
             }
             Err(error) => {
-                self.told
-                    .warn(format!("following the StatefulSet: cannot {what} now, will try again: {error}"));
+                let warning =
+                    format!("following the StatefulSet: cannot {what} now, will try again: {error}");
+                self.change_warning.warn(warning);
                 match error {
                     AdminError::Busy => NEXT_INTERVAL,
                     _ => POLL_INTERVAL,
@@ -143,11 +161,11 @@ impl Reconciler {
 
     fn log_no_change(&mut self, reason: &NoChangeReason) {
         match reason {
-            NoChangeReason::AllWanted if self.told.over() => {
+            NoChangeReason::AllWanted if self.change_warning.clear() => {
                 tracing::info!("the membership matches the StatefulSet again")
             }
             NoChangeReason::AllWanted | NoChangeReason::JustChanged => {}
-            reason => self.told.warn(format!("no member is removed: {reason}")),
+            reason => self.change_warning.warn(format!("no member is removed: {reason}")),
         }
     }
 }
@@ -167,6 +185,7 @@ enum MarkError {
     Conflict,
 }
 
+/// Makes the bootstrap marker name `cluster`, unless that cluster was abandoned.
 async fn mark(api: &Api, cluster: ClusterId) -> Result<(), MarkError> {
     let read = api.mark().await?;
     if read.cluster == Some(cluster) {
@@ -176,6 +195,7 @@ async fn mark(api: &Api, cluster: ClusterId) -> Result<(), MarkError> {
         // A disaster recovery replaced this node's cluster, so the node will stop.
         return Err(MarkError::GivenUp(cluster));
     }
+
     match read.cluster {
         Some(other) => {
             tracing::warn!(%cluster, %other, "the bootstrap marker names another cluster; replacing it")

@@ -29,12 +29,12 @@ pub struct KeyBootstrap<'a> {
 }
 
 impl Api {
-    /// Reads the cluster key from this Secret, and fills an empty Secret if `claim` allows it. Returns `None`
+    /// Reads the cluster key from this Secret, and fills an empty Secret if `node` allows it. Returns `None`
     /// if the cluster has no key.
     pub async fn cluster_key(
         &self,
         secret: &str,
-        claim: KeyBootstrap<'_>,
+        node: KeyBootstrap<'_>,
     ) -> Result<Option<Vec<u8>>, ApiError> {
         loop {
             let path = self.object_path("secrets", secret)?;
@@ -43,23 +43,29 @@ impl Api {
                 let key = base64::decode(text).ok_or_else(|| ApiError::KeyNotBase64(secret.to_owned()))?;
                 return Ok(Some(key));
             }
-            let key = match claim.copy {
+
+            // The Secret is empty. Refill it from this node's copy, or generate a key if the cluster needs
+            // one.
+            let key = match node.copy {
                 Some(copy) => copy.to_owned(),
                 None => {
-                    let is_bootstrapped = claim.is_member || self.mark().await?.cluster.is_some();
-                    if is_bootstrapped && !claim.needs_key && !self.data_needs_key().await? {
+                    let is_bootstrapped = node.is_member || self.mark().await?.cluster.is_some();
+                    if is_bootstrapped && !node.needs_key && !self.data_needs_key().await? {
                         return Ok(None);
                     }
+
                     // In an existing cluster, only a member may generate a cluster key. A new node cannot
                     // know that the cluster has no key yet: a member with a copy would refill the Secret
                     // within seconds.
-                    let may_make = if is_bootstrapped { claim.is_member } else { claim.is_first };
-                    if !may_make {
+                    let may_generate = if is_bootstrapped { node.is_member } else { node.is_first };
+                    if !may_generate {
                         return Err(ApiError::KeyPending(secret.to_owned()));
                     }
                     new_key()?.into_bytes()
                 }
             };
+
+            // The write is conditional, so that only one node fills the Secret.
             let patch = json!({
                 "metadata": {"resourceVersion": read.metadata.resource_version},
                 "data": {KEY: base64::encode(&key)},
@@ -79,6 +85,7 @@ impl Api {
         if read.get("keys") == Some(&names) {
             return Ok(());
         }
+
         let certificates = ca_certificates(keys).map_err(ApiError::Certificates)?;
         let patch = json!({
             "metadata": {"resourceVersion": read.metadata.resource_version},

@@ -74,11 +74,15 @@ impl fmt::Display for StopReason {
 /// The next action of the preStop hook.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum PreStopAction {
+    /// Let the Pod stop.
     Release(StopReason),
+    /// Transfer leadership, and let the Pod stop.
     HandOver,
     /// Transfer leadership, and keep serving clients until Services have stopped routing to the Pod.
     ServeOn,
+    /// Poll again, because the API server or the node did not respond.
     AskAgain,
+    /// Poll again, because the cluster still needs the member.
     Wait,
 }
 
@@ -94,6 +98,9 @@ struct PreStopTimes {
     limit: Duration,
 }
 
+/// Returns the hook's next action. `wanted` says whether the StatefulSet includes this Pod, `node` is the
+/// phase of the local node if it responds, and `is_needed` says whether the cluster should not lose this
+/// member yet.
 fn step(
     wanted: &Result<bool, Inconclusive>,
     node: Option<Phase>,
@@ -105,6 +112,7 @@ fn step(
         (Err(Inconclusive::NoResponse(_)), _) | (Ok(false), None) if silent < RETRY_TIMEOUT => {
             PreStopAction::AskAgain
         }
+        // The Pod will come back, or may come back, as the same member.
         (Ok(true), Some(Phase::Running)) if is_needed && waited < STOP_DELAY_MAX.min(limit) => {
             PreStopAction::Wait
         }
@@ -112,6 +120,7 @@ fn step(
             PreStopAction::ServeOn
         }
         (Err(_) | Ok(true), _) => PreStopAction::HandOver,
+        // The Pod was scaled in.
         (Ok(false), None) => PreStopAction::Release(StopReason::NodeGone),
         (Ok(false), Some(Phase::Removed)) => PreStopAction::Release(StopReason::Removed),
         (Ok(false), Some(Phase::Running)) => PreStopAction::Wait,
@@ -143,22 +152,26 @@ trait Pod {
     async fn hand_over(&self);
 }
 
+/// Polls until the Pod may stop. `stop_time` is the time that the node needs for its own shutdown.
 async fn wait_for(pod: &impl Pod, slot: u32, stop_time: Duration) -> StopReason {
-    let (mut responded, mut limit) = (Duration::ZERO, Duration::MAX);
+    let mut responded = Duration::ZERO;
+    let mut limit = Duration::MAX;
     loop {
-        let (seen, told) = pod.look().await;
+        let (seen, status) = pod.look().await;
         let waited = pod.waited();
-        if told.is_some() && !matches!(seen, StatefulSetLookup::NoResponse(_)) {
+        if status.is_some() && !matches!(seen, StatefulSetLookup::NoResponse(_)) {
             responded = waited;
         }
-        let mut is_needed = told.as_ref().is_some_and(is_needed);
+
+        let mut is_needed = status.as_ref().is_some_and(is_needed);
         if let StatefulSetLookup::Found(set) = &seen {
             limit = waiting_time(set.grace_period, stop_time);
             is_needed |= set.is_settling;
         }
+
         let times = PreStopTimes { waited, silent: waited - responded, limit };
-        match step(&seen.wants(slot), told.map(|told| told.phase), is_needed, times) {
-            PreStopAction::Release(released) => return released,
+        match step(&seen.wants(slot), status.map(|status| status.phase), is_needed, times) {
+            PreStopAction::Release(reason) => return reason,
             PreStopAction::HandOver => {
                 pod.hand_over().await;
                 return StopReason::HandedOver;
@@ -207,16 +220,18 @@ impl Pod for OwnPod {
     }
 
     async fn look(&self) -> (StatefulSetLookup, Option<ClusterAnswer>) {
-        tokio::join!(self.api.stateful_set(), ask(&self.node, self.tls.as_ref()))
+        tokio::join!(self.api.stateful_set(), node_status(&self.node, self.tls.as_ref()))
     }
 
     async fn hand_over(&self) {
         let until = Instant::now() + HANDOVER_TIMEOUT;
         while Instant::now() < until
-            && ask(&self.node, self.tls.as_ref()).await.is_some_and(|told| told.role == Role::Leader)
+            && node_status(&self.node, self.tls.as_ref())
+                .await
+                .is_some_and(|status| status.role == Role::Leader)
         {
             let path = "/v1/cluster/transfer-leadership";
-            let asked = http_call::call(
+            let response = http_call::call(
                 self.tls.as_ref(),
                 Method::POST,
                 &self.node,
@@ -225,16 +240,19 @@ impl Pod for OwnPod {
                 NODE_TIMEOUT,
             )
             .await;
-            if !matches!(asked, Ok((StatusCode::OK, _))) {
-                return; // No member can take over leadership now. The node tries again when it receives SIGTERM.
+
+            // If no member can take over now, the node tries again when it receives SIGTERM.
+            if !matches!(response, Ok((StatusCode::OK, _))) {
+                return;
             }
         }
     }
 }
 
-async fn ask(node: &str, tls: Option<&PeerTls>) -> Option<ClusterAnswer> {
-    let asked = http_call::call(tls, Method::GET, node, "/v1/cluster", Vec::new(), NODE_TIMEOUT).await;
-    match asked {
+/// Fetches the node's view of the cluster. Returns `None` after any error.
+async fn node_status(node: &str, tls: Option<&PeerTls>) -> Option<ClusterAnswer> {
+    let response = http_call::call(tls, Method::GET, node, "/v1/cluster", Vec::new(), NODE_TIMEOUT).await;
+    match response {
         Ok((StatusCode::OK, body)) => serde_json::from_slice(&body).ok(),
         _ => None,
     }
