@@ -18,47 +18,58 @@ const FIRST_STATES: usize = 200_000;
 
 /// Checks a history for linearizability by searching for a valid order, without using its revisions.
 pub fn check(history: &History) -> Verdict {
-    let all: Vec<usize> =
+    let relevant: Vec<usize> =
         (0..history.operations.len()).filter(|&at| history.operations[at].counts()).collect();
-    let judged = all.len();
-    let several = |at: &usize| matches!(history.operations[*at].kind, Kind::Clear { .. } | Kind::Txn(_));
-    if all.iter().any(several) {
-        let operations = all.iter().map(|&at| &history.operations[at]);
-        let Some(mut model) = StoreModel::new(operations) else { return no_revisions() };
-        return match search_model(&mut model, history, &all, None, MAX_STATES) {
-            Some(verdict) => verdict,
-            None => Verdict::Linearizable { how: CheckMethod::Search { keys: 1 }, operations: judged },
-        };
+    let has_several_keys =
+        |at: &usize| matches!(history.operations[*at].kind, Kind::Clear { .. } | Kind::Txn(_));
+    if relevant.iter().any(has_several_keys) {
+        check_together(history, &relevant)
+    } else {
+        check_separately(history, &relevant)
     }
-    let mut keys: BTreeMap<&Text, Vec<usize>> = BTreeMap::new();
-    for &at in &all {
+}
+
+/// Searches the operations at `indexes` with a model of the whole store.
+fn check_together(history: &History, indexes: &[usize]) -> Verdict {
+    let operations = indexes.iter().map(|&at| &history.operations[at]);
+    let Some(mut model) = StoreModel::new(operations) else { return no_revisions() };
+    match search_model(&mut model, history, indexes, None, MAX_STATES) {
+        Some(verdict) => verdict,
+        None => Verdict::Linearizable { how: CheckMethod::Search { keys: 1 }, operations: indexes.len() },
+    }
+}
+
+/// Searches the operations at `indexes` one key at a time.
+fn check_separately(history: &History, indexes: &[usize]) -> Verdict {
+    let mut pending: BTreeMap<&Text, Vec<usize>> = BTreeMap::new();
+    for &at in indexes {
         if let Some(key) = history.operations[at].key() {
-            keys.entry(key).or_default().push(at);
+            pending.entry(key).or_default().push(at);
         }
     }
-    let searched = keys.len();
+    let keys = pending.len();
+
+    // The second pass repeats only the keys for which the first one's limit was too low.
     let mut undecided = None;
     for max_states in [FIRST_STATES, MAX_STATES] {
         undecided = None;
-        let mut left = BTreeMap::new();
-        for (key, places) in keys {
-            let operations = places.iter().map(|&at| &history.operations[at]);
+        for (key, of_key) in std::mem::take(&mut pending) {
+            let operations = of_key.iter().map(|&at| &history.operations[at]);
             let Some(mut model) = KeyModel::new(operations) else { return no_revisions() };
-            match search_model(&mut model, history, &places, Some(key), max_states) {
+            match search_model(&mut model, history, &of_key, Some(key), max_states) {
                 None => {}
-                // The linearizability check of this key is inconclusive. Check the remaining keys, because a
-                // violation on one of them would be more informative.
+                // Check the remaining keys, because a violation on one of them would be more informative.
                 Some(verdict @ Verdict::Undecided(_)) => {
                     undecided = Some(verdict);
-                    left.insert(key, places);
+                    pending.insert(key, of_key);
                 }
                 Some(verdict) => return verdict,
             }
         }
-        keys = left;
     }
+
     undecided
-        .unwrap_or(Verdict::Linearizable { how: CheckMethod::Search { keys: searched }, operations: judged })
+        .unwrap_or(Verdict::Linearizable { how: CheckMethod::Search { keys }, operations: indexes.len() })
 }
 
 fn no_revisions() -> Verdict {
@@ -69,15 +80,17 @@ fn no_revisions() -> Verdict {
 fn search_model<M: Model>(
     model: &mut M,
     history: &History,
-    places: &[usize],
+    indexes: &[usize],
     key: Option<&Text>,
     max_states: usize,
 ) -> Option<Verdict> {
+    // An operation with an unknown outcome can take effect even after the client has stopped waiting.
     let span = |operation: &Operation| Span {
         call_ns: operation.call_ns,
         return_ns: operation.return_ns.filter(|_| operation.is_decided()),
     };
-    let spans: Vec<Span> = places.iter().map(|&at| span(&history.operations[at])).collect();
+    let spans: Vec<Span> = indexes.iter().map(|&at| span(&history.operations[at])).collect();
+
     match search(model, &spans, max_states) {
         Found::Order(_) => None,
         Found::GaveUp => {
@@ -85,7 +98,8 @@ fn search_model<M: Model>(
             Some(Verdict::Undecided(format!("the search of {of} gave up after {max_states} states")))
         }
         Found::Stuck(stuck) => {
-            let culprit = places[stuck.culprit];
+            // The search numbers only the operations that it was given.
+            let culprit = indexes[stuck.culprit];
             let state = model.show(&stuck.state);
             let why = format!(
                 "no order explains `{}`: the longest valid order of the operations before it leads to the state {state}",
@@ -94,7 +108,7 @@ fn search_model<M: Model>(
             Some(Verdict::Violation(Box::new(Violation {
                 why,
                 key: key.cloned(),
-                order: stuck.order.iter().map(|&at| places[at]).collect(),
+                order: stuck.order.iter().map(|&at| indexes[at]).collect(),
                 state,
                 culprit,
             })))

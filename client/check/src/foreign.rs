@@ -35,7 +35,10 @@ pub fn register(text: &str) -> Result<History, FormatError> {
             Some(word)
         };
         let client = word()?.parse().ok()?;
-        let (what, name, value) = (what(word()?)?, word()?, rest.trim());
+        let what = what(word()?)?;
+        let name = word()?;
+        let value = rest.trim();
+
         let key = Text::from("register");
         let (kind, condition) = match name {
             ":read" => (Kind::Get { key, value: (value != "nil").then(|| value.into()) }, None),
@@ -67,6 +70,7 @@ pub fn key_value(text: &str) -> Result<History, FormatError> {
             "nil" => None,
             quoted => Some(quoted.strip_prefix('"')?.strip_suffix('"')?),
         };
+
         let key = Text::from(key);
         let written = || value.map(Text::from);
         let kind_of = match name {
@@ -89,6 +93,8 @@ fn what(word: &str) -> Option<EventKind> {
     })
 }
 
+/// Builds a history from the events that `event` parses, by matching each response with its client's open
+/// call.
 fn read(text: &str, event: impl Fn(&str) -> Option<Event>) -> Result<History, FormatError> {
     let mut operations: Vec<Operation> = Vec::new();
     let mut open: BTreeMap<u64, usize> = BTreeMap::new();
@@ -96,6 +102,7 @@ fn read(text: &str, event: impl Fn(&str) -> Option<Event>) -> Result<History, Fo
         let wrong = |why: &str| FormatError::Line { line: at + 1, why: why.to_owned() };
         let time = at as u64;
         let event = event(line).ok_or_else(|| wrong("not an event in this format"))?;
+
         if event.what == EventKind::Called {
             let operation = Operation {
                 client: event.client,
@@ -113,17 +120,21 @@ fn read(text: &str, event: impl Fn(&str) -> Option<Event>) -> Result<History, Fo
             operations.push(operation);
             continue;
         }
+
         let called = open.remove(&event.client).ok_or_else(|| wrong("a response without a request"))?;
         let operation = &mut operations[called];
         if event.what == EventKind::Unknown {
             continue;
         }
+
         operation.return_ns = Some(time);
         operation.outcome = match event.what {
             EventKind::Failed if operation.condition.is_some() => Outcome::ConditionFailed,
             EventKind::Failed => Outcome::NotApplied,
             _ => Outcome::Ok,
         };
+
+        // Only the response has the value that was read.
         if let Kind::Get { .. } = operation.kind {
             operation.kind = event.kind;
         }

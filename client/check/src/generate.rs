@@ -59,7 +59,8 @@ pub fn generate(options: Options) -> History {
         revision: 0,
         written: 0,
     };
-    // The time at which each simulated client can start its next operation.
+
+    // Each simulated client's number, and the time at which it can start its next operation.
     let mut clients: Vec<(u64, u64)> = (0..options.clients.max(1) as u64).map(|client| (client, 0)).collect();
     let mut operations = Vec::with_capacity(options.operations);
     let mut instant_ns = 0;
@@ -70,15 +71,19 @@ pub fn generate(options: Options) -> History {
         if free_ns > instant_ns {
             continue;
         }
+
+        // The operation takes effect at `instant_ns`, so its call and its response must lie around that time.
         let spread_ns = STEP_NS * options.clients as u64;
         let call_ns = instant_ns - run.random.below(spread_ns.min(instant_ns - free_ns) + 1);
         let return_ns = instant_ns + run.random.below(spread_ns);
-        let mut operation = run.ask(client, call_ns);
+        let mut operation = run.request(client, call_ns);
+
         if run.random.below(1_000) < options.unknown_per_mille {
             if run.random.below(2) == 0 {
                 run.respond(&mut operation.clone());
             }
             operation.outcome = Outcome::Unknown;
+            // The operation stays open forever, so the client continues under a new number.
             clients[at] = (client + options.clients as u64, return_ns);
         } else {
             run.respond(&mut operation);
@@ -100,9 +105,11 @@ impl Run {
         Text::from(self.written.to_string())
     }
 
-    fn condition(&mut self, key: &Text, of: u64) -> Option<Condition> {
-        let there = self.store.get(key).cloned();
-        match (self.random.below(of), there) {
+    /// Returns a random condition on `key`, or none. The more `choices` there are, the rarer conditions
+    /// become.
+    fn condition(&mut self, key: &Text, choices: u64) -> Option<Condition> {
+        let current = self.store.get(key).cloned();
+        match (self.random.below(choices), current) {
             (0, _) => Some(Condition::Absent),
             (1, _) => Some(Condition::Exists),
             (2, Some((value, _))) => Some(Condition::Value(value)),
@@ -153,6 +160,7 @@ impl Run {
     fn complete_txn(&mut self, txn: &mut Txn) {
         let holds = txn.conditions.iter().all(|(key, condition)| self.holds(key, condition));
         txn.succeeded = Some(holds);
+
         let before = self.store.clone();
         let next = self.revision + 1;
         for step in if holds { &mut txn.then } else { &mut txn.otherwise } {
@@ -172,9 +180,12 @@ impl Run {
         }
     }
 
-    fn ask(&mut self, client: u64, call_ns: u64) -> Operation {
-        let (key, value) = (self.key(), self.value());
-        let (clears, txns) = (self.options.clears_per_mille, self.options.txns_per_mille);
+    /// Returns a random operation that has no response yet.
+    fn request(&mut self, client: u64, call_ns: u64) -> Operation {
+        let key = self.key();
+        let value = self.value();
+        let clears = self.options.clears_per_mille;
+        let txns = self.options.txns_per_mille;
         let kind = match self.random.below(1_000) {
             part if part < clears => Kind::Clear { deleted: None },
             part if part < clears + txns => Kind::Txn(self.txn()),
@@ -182,6 +193,7 @@ impl Run {
             part if part < 900 => Kind::Put { key, value },
             _ => Kind::Delete { key, deleted: None },
         };
+
         let mut operation = Operation {
             client,
             kind,
@@ -206,13 +218,14 @@ impl Run {
             (Some(condition), Some(key)) => self.holds(key, condition),
             _ => true,
         };
-        let mut looked = false;
+
+        let mut has_read_key = false;
         if holds {
             let before = self.revision;
             match &mut operation.kind {
                 Kind::Get { value, .. } => {
                     *value = now.map(|(value, _)| value);
-                    looked = true;
+                    has_read_key = true;
                 }
                 Kind::Put { key, value } | Kind::Append { key, value } => {
                     self.revision += 1;
@@ -231,12 +244,13 @@ impl Run {
             }
         } else {
             operation.outcome = Outcome::ConditionFailed;
-            looked = true;
+            has_read_key = true;
         }
+
         if self.options.revisions {
-            operation.key_revision = looked.then_some(seen);
+            operation.key_revision = has_read_key.then_some(seen);
             // Some generated reads also report the store's exact revision, which a simulator would know.
-            if !looked || self.random.below(4) == 0 {
+            if !has_read_key || self.random.below(4) == 0 {
                 operation.revision = Some(self.revision);
             }
         }

@@ -149,14 +149,14 @@ impl Txn {
             .iter()
             .map(|(key, condition)| format!("{key} {}", condition.describe()))
             .collect();
-        let told = match self.succeeded.filter(|_| responded) {
+        let result = match self.succeeded.filter(|_| responded) {
             Some(true) => " -> held",
             Some(false) => " -> did not hold",
             None => "",
         };
         let steps = |steps: &[Step]| steps.iter().map(Step::describe).collect::<Vec<_>>().join(", ");
         format!(
-            "txn if [{}]{told} then [{}] else [{}]",
+            "txn if [{}]{result} then [{}] else [{}]",
             conditions.join(", "),
             steps(&self.then),
             steps(&self.otherwise)
@@ -262,12 +262,12 @@ impl Operation {
             Kind::Put { key, value } => format!("put {key} = {value}"),
             Kind::Append { key, value } => format!("append {key} += {value}"),
             Kind::Delete { key, deleted } => {
-                let told = match deleted {
+                let result = match deleted {
                     Some(true) if responded => " -> deleted",
                     Some(false) if responded => " -> was absent",
                     _ => "",
                 };
-                format!("delete {key}{told}")
+                format!("delete {key}{result}")
             }
             Kind::Clear { deleted } => match deleted {
                 Some(count) if responded => format!("clear -> {count}"),
@@ -275,6 +275,7 @@ impl Operation {
             },
             Kind::Txn(txn) => txn.describe(responded),
         };
+
         if let Some(condition) = &self.condition {
             text += &format!(" if {}", condition.describe());
         }

@@ -122,12 +122,15 @@ pub fn read(text: &str) -> Result<History, FormatError> {
         if line.trim().is_empty() {
             continue;
         }
+
+        // An optional header precedes the first operation.
         if history.operations.is_empty()
             && let Ok(head) = serde_json::from_str::<Head>(line)
         {
             history.from_revision = head.from_revision;
             continue;
         }
+
         let line: Line = serde_json::from_str(line).map_err(|error| wrong(error.to_string()))?;
         history.operations.push(operation(line).map_err(|why| wrong(why.to_owned()))?);
     }
@@ -161,37 +164,34 @@ fn steps(parts: Vec<Part>) -> Result<Vec<Step>, &'static str> {
     parts.into_iter().map(step).collect()
 }
 
+/// Converts a parsed line to an operation, and rejects combinations of fields that make no sense.
 fn operation(line: Line) -> Result<Operation, &'static str> {
-    let is_txn = line.op == Op::Txn;
     let has_parts = !line.conditions.is_empty() || !line.then.is_empty() || !line.otherwise.is_empty();
-    if has_parts && !is_txn {
+    if has_parts && line.op != Op::Txn {
         return Err("only a txn can have if, then and else");
     }
+
+    let mut conditions = Vec::new();
+    for OfKey { key, expected } in line.conditions {
+        conditions.push((Text::from(key), condition(expected)?));
+    }
     let txn = Txn {
-        conditions: (line.conditions.into_iter())
-            .map(|of| Ok((of.key.into(), condition(of.expected)?)))
-            .collect::<Result<_, &'static str>>()?,
+        conditions,
         then: steps(line.then)?,
         otherwise: steps(line.otherwise)?,
         succeeded: line.succeeded,
     };
-    let key = line.key.map(Text::from);
-    let (has_key, has_value) = (key.is_some(), line.value.is_some());
-    let key = key.unwrap_or_default();
-    let value = text(line.value);
-    let outcome = match line.outcome {
-        RawOutcome::Ok => Outcome::Ok,
-        RawOutcome::ConditionFailed => Outcome::ConditionFailed,
-        RawOutcome::NotApplied => Outcome::NotApplied,
-        RawOutcome::Unknown => Outcome::Unknown,
-    };
-    if has_key == matches!(line.op, Op::Clear | Op::Txn) {
+
+    let needs_key = !matches!(line.op, Op::Clear | Op::Txn);
+    if line.key.is_some() != needs_key {
         return Err("every operation except clear and txn needs a key");
     }
-    if has_value && !matches!(line.op, Op::Get | Op::Put | Op::Append) {
+    if line.value.is_some() && !matches!(line.op, Op::Get | Op::Put | Op::Append) {
         return Err("a delete or clear cannot have a value");
     }
-    let kind = match (line.op, value) {
+
+    let key = line.key.map(Text::from).unwrap_or_default();
+    let kind = match (line.op, text(line.value)) {
         (Op::Get, value) => Kind::Get { key, value },
         (Op::Put, Some(value)) => Kind::Put { key, value },
         (Op::Append, Some(value)) => Kind::Append { key, value },
@@ -200,10 +200,18 @@ fn operation(line: Line) -> Result<Operation, &'static str> {
         (Op::Clear, _) => Kind::Clear { deleted: line.deleted },
         (Op::Txn, _) => Kind::Txn(txn),
     };
+
     let condition = line.expected.map(condition).transpose()?;
     if condition.is_some() && matches!(line.op, Op::Get | Op::Clear | Op::Txn) {
         return Err("only a write of one key can have a condition");
     }
+
+    let outcome = match line.outcome {
+        RawOutcome::Ok => Outcome::Ok,
+        RawOutcome::ConditionFailed => Outcome::ConditionFailed,
+        RawOutcome::NotApplied => Outcome::NotApplied,
+        RawOutcome::Unknown => Outcome::Unknown,
+    };
     let operation = Operation {
         client: line.client,
         kind,
@@ -214,25 +222,30 @@ fn operation(line: Line) -> Result<Operation, &'static str> {
         revision: line.revision,
         key_revision: line.key_revision,
     };
-    if outcome == Outcome::ConditionFailed && operation.condition.is_none() {
+    check_response(&operation)?;
+    Ok(operation)
+}
+
+/// Checks that an operation's outcome fits its other fields.
+fn check_response(operation: &Operation) -> Result<(), &'static str> {
+    if operation.outcome == Outcome::ConditionFailed && operation.condition.is_none() {
         return Err("condition_failed needs a condition");
     }
-    if is_txn && outcome == Outcome::Ok && line.succeeded.is_none() {
+    if operation.outcome == Outcome::Ok && matches!(operation.kind, Kind::Txn(Txn { succeeded: None, .. })) {
         return Err("a completed txn needs `succeeded`");
     }
     if operation.is_decided() && operation.return_ns.is_none() {
         return Err("a completed operation needs a return_ns");
     }
-    if !is_ordered(&operation) {
+    if !is_ordered(operation) {
         return Err("return_ns is before call_ns");
     }
-    Ok(operation)
+    Ok(())
 }
 
 /// Writes an operation as a line, including the line end. Keys may be any text. Values must be JSON; others
 /// are quoted as JSON strings.
 pub fn write(operation: &Operation) -> String {
-    let none = Txn::default();
     let (op, key, written, deleted) = match &operation.kind {
         Kind::Get { key, value } => (Op::Get, Some(key), value.as_ref(), None),
         Kind::Put { key, value } => (Op::Put, Some(key), Some(value), None),
@@ -241,12 +254,16 @@ pub fn write(operation: &Operation) -> String {
         Kind::Clear { deleted } => (Op::Clear, None, None, *deleted),
         Kind::Txn(_) => (Op::Txn, None, None, None),
     };
+
+    // An empty transaction adds no fields to the line.
+    let empty = Txn::default();
     let txn = match &operation.kind {
         Kind::Txn(txn) => txn,
-        _ => &none,
+        _ => &empty,
     };
     let of_key =
         |(key, condition): &(Text, Condition)| OfKey { key: key.to_string(), expected: expected(condition) };
+
     let line = Line {
         client: operation.client,
         op,
@@ -269,6 +286,7 @@ pub fn write(operation: &Operation) -> String {
         revision: operation.revision,
         key_revision: operation.key_revision,
     };
+
     let mut text = String::new();
     // Serialization cannot fail: the struct consists of numbers, strings and valid JSON.
     let _ = writeln!(text, "{}", serde_json::to_string(&line).unwrap_or_default());

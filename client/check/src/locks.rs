@@ -28,17 +28,27 @@ pub struct Fenced {
 
 /// Checks all acquisitions and fenced writes of one lock.
 pub fn check(held: &[Held], fenced: &[Fenced]) -> Result<(), GuaranteeViolation> {
+    check_tokens(held)?;
+    check_writes(fenced)
+}
+
+/// Checks that tokens are unique, and increase in real time.
+fn check_tokens(held: &[Held]) -> Result<(), GuaranteeViolation> {
     let mut tokens = BTreeSet::new();
     if let Some(twice) = held.iter().find(|one| !tokens.insert(one.token)) {
         return Err(GuaranteeViolation(format!("two holders had token {}", twice.token)));
     }
-    let (mut by_call, mut by_return) = (held.to_vec(), held.to_vec());
+
+    let mut by_call = held.to_vec();
     by_call.sort_unstable_by_key(|one| one.call_ns);
+    let mut by_return = held.to_vec();
     by_return.sort_unstable_by_key(|one| one.return_ns);
-    let mut given = by_return.iter().peekable();
+
+    // Sweep over the requests in order of time, with the highest token that was granted before each.
+    let mut granted = by_return.iter().peekable();
     let mut highest = 0;
     for one in by_call {
-        while let Some(before) = given.next_if(|before| before.return_ns < one.call_ns) {
+        while let Some(before) = granted.next_if(|before| before.return_ns < one.call_ns) {
             highest = before.token.max(highest);
         }
         if one.token <= highest {
@@ -48,6 +58,11 @@ pub fn check(held: &[Held], fenced: &[Fenced]) -> Result<(), GuaranteeViolation>
             )));
         }
     }
+    Ok(())
+}
+
+/// Checks that the tokens of the writes never decrease in order of revision.
+fn check_writes(fenced: &[Fenced]) -> Result<(), GuaranteeViolation> {
     let mut fenced = fenced.to_vec();
     fenced.sort_unstable_by_key(|one| one.revision);
     match fenced.windows(2).find(|pair| pair[1].token < pair[0].token) {

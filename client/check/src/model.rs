@@ -129,19 +129,23 @@ impl Step {
         Some(Step { effect, condition, outcome: operation.outcome })
     }
 
+    /// Returns the value after this step, or `None` if its response is impossible for `value`.
     fn apply(self, value: u32, interner: &mut Interner) -> Option<u32> {
-        let holds = self.condition.holds(value);
-        match (self.outcome, holds) {
-            (Outcome::Ok, false) | (Outcome::ConditionFailed, true) => return None,
-            (_, false) => return Some(value),
-            (_, true) => {}
+        // A response must agree with the condition. An operation with an unknown outcome fits either way.
+        if !self.condition.holds(value) {
+            return (self.outcome != Outcome::Ok).then_some(value);
         }
+        if self.outcome == Outcome::ConditionFailed {
+            return None;
+        }
+
         match self.effect {
             Effect::Read(seen) => (seen == value).then_some(value),
             Effect::Put(written) => Some(written),
             Effect::Append(more) => Some(interner.append(value, more)),
-            Effect::Delete(told) => {
-                let consistent = self.outcome != Outcome::Ok || told.is_none_or(|told| told == (value != 0));
+            Effect::Delete(reported) => {
+                let consistent =
+                    self.outcome != Outcome::Ok || reported.is_none_or(|reported| reported == (value != 0));
                 consistent.then_some(0)
             }
         }
@@ -150,7 +154,7 @@ impl Step {
     fn overwrites(self) -> bool {
         let blind = match self.effect {
             Effect::Put(_) => true,
-            Effect::Delete(told) => self.outcome != Outcome::Ok || told.is_none(),
+            Effect::Delete(reported) => self.outcome != Outcome::Ok || reported.is_none(),
             Effect::Read(_) | Effect::Append(_) => false,
         };
         blind && matches!(self.condition, Test::None)
@@ -176,6 +180,7 @@ impl KeyModel {
         let mut interner = Interner::default();
         let steps: Vec<Step> =
             operations.map(|operation| Step::new(operation, &mut interner)).collect::<Option<_>>()?;
+
         let grows = |step: &Step| matches!(step.effect, Effect::Read(_) | Effect::Append(_));
         let read = steps.iter().filter_map(|step| match step.effect {
             Effect::Read(number) if step.outcome == Outcome::Ok => number.checked_sub(1),
@@ -239,19 +244,23 @@ struct TxnStep {
 }
 
 impl TxnStep {
+    /// Returns the values after this transaction, or `None` if its response is impossible for `before`.
     fn apply(&self, before: &[u32]) -> Option<Box<[u32]>> {
         let holds = self.conditions.iter().all(|(key, test)| test.holds(before[*key]));
         let responded = self.outcome == Outcome::Ok;
-        if responded && self.succeeded.is_some_and(|told| told != holds) {
+        if responded && self.succeeded.is_some_and(|reported| reported != holds) {
             return None;
         }
+
         let mut after: Box<[u32]> = before.into();
         for &(key, effect) in if holds { &self.then } else { &self.otherwise } {
             match effect {
                 Effect::Read(seen) if responded && seen != before[key] => return None,
                 Effect::Read(_) | Effect::Append(_) => {}
                 Effect::Put(value) => after[key] = value,
-                Effect::Delete(told) if responded && told.is_some_and(|told| told != (before[key] != 0)) => {
+                Effect::Delete(reported)
+                    if responded && reported.is_some_and(|reported| reported != (before[key] != 0)) =>
+                {
                     return None;
                 }
                 Effect::Delete(_) => after[key] = 0,
@@ -305,7 +314,9 @@ impl StoreModel {
         for (key, condition) in &txn.conditions {
             conditions.push((self.number(key), Test::new(Some(condition), &mut self.interner)?));
         }
-        let (then, otherwise) = (self.effects(&txn.then), self.effects(&txn.otherwise));
+
+        let then = self.effects(&txn.then);
+        let otherwise = self.effects(&txn.otherwise);
         let succeeded = txn.succeeded;
         Some(StoreStep::Txn(Box::new(TxnStep { conditions, then, otherwise, succeeded, outcome })))
     }
@@ -341,9 +352,9 @@ impl Model for StoreModel {
                 next[key] = value;
                 Some(next)
             }
-            &StoreStep::Clear(told, outcome) => {
+            &StoreStep::Clear(reported, outcome) => {
                 let count = state.iter().filter(|value| **value != 0).count() as u64;
-                let consistent = outcome != Outcome::Ok || told.is_none_or(|told| told == count);
+                let consistent = outcome != Outcome::Ok || reported.is_none_or(|reported| reported == count);
                 consistent.then(|| vec![0; state.len()].into())
             }
         }
@@ -352,7 +363,7 @@ impl Model for StoreModel {
     fn overwrites(&self, operation: usize) -> bool {
         // Only a clear (a deletion of all keys) can overwrite the store's whole state: a write of one key
         // leaves all other keys unchanged.
-        matches!(self.steps[operation], StoreStep::Clear(told, outcome) if outcome != Outcome::Ok || told.is_none())
+        matches!(self.steps[operation], StoreStep::Clear(reported, outcome) if outcome != Outcome::Ok || reported.is_none())
     }
 
     fn is_same(&self, one: usize, other: usize) -> bool {
@@ -360,9 +371,9 @@ impl Model for StoreModel {
     }
 
     fn show(&self, state: &Box<[u32]>) -> String {
-        let there = self.keys.iter().zip(state).filter(|(_, value)| **value != 0);
+        let present = self.keys.iter().zip(state).filter(|(_, value)| **value != 0);
         let shown: Vec<String> =
-            there.map(|(key, value)| format!("{key} = {}", self.interner.text(*value))).collect();
+            present.map(|(key, value)| format!("{key} = {}", self.interner.text(*value))).collect();
         if shown.is_empty() { "no keys".to_owned() } else { shown.join(", ") }
     }
 }

@@ -27,10 +27,11 @@ pub fn from_nowhere(history: &History) -> Option<Violation> {
             _ => {}
         }
     }
+
     history.operations.iter().enumerate().find_map(|(at, operation)| {
-        let unheard =
+        let is_unwritten =
             |(key, value): &(&Text, &Text)| !appended.contains(key) && !written.contains(&(*key, *value));
-        let (key, _) = reads(operation).into_iter().find(unheard)?;
+        let (key, _) = reads(operation).into_iter().find(is_unwritten)?;
         Some(Violation {
             why: format!("`{}`, a value that no operation wrote there", operation.describe()),
             key: Some(key.clone()),

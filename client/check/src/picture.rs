@@ -32,6 +32,7 @@ pub fn html(history: &History, violation: &Violation) -> String {
          .key span{display:inline-block;padding:0 .6em;margin-right:1em;border:1px solid #888}\n\
          </style></head><body>\n<h1>Not linearizable</h1>\n",
     );
+
     let _ = writeln!(page, "<p><b>{}</b></p>", escape(&violation.why));
     let key = violation.key.as_deref().unwrap_or("all keys");
     let _ = writeln!(
@@ -44,6 +45,7 @@ pub fn html(history: &History, violation: &Violation) -> String {
         drawn.len(),
         history.operations.len()
     );
+
     page += "<p class=\"key\"><span style=\"background:#cfe8cf\">in order</span><span \
              style=\"background:#f6b6b0\">does not fit</span><span style=\"background:#e4e9f5\">not placed \
              yet</span><span style=\"background:#eee;border-style:dashed\">no answer: may have taken effect at any time \
@@ -69,6 +71,7 @@ pub fn svg_file(history: &History, violation: &Violation) -> String {
 fn choose(history: &History, violation: &Violation) -> Vec<usize> {
     let mut drawn: BTreeSet<usize> = violation.order.iter().rev().take(DRAWN_BEFORE).copied().collect();
     drawn.insert(violation.culprit);
+
     let culprit = &history.operations[violation.culprit];
     let until_ns = culprit.return_ns.unwrap_or(u64::MAX);
     let of_key = |operation: &Operation| {
@@ -79,6 +82,7 @@ fn choose(history: &History, violation: &Violation) -> Vec<usize> {
             && operation.return_ns.is_none_or(|returned| returned >= culprit.call_ns);
         operation.counts() && overlaps && of_key(operation) && !drawn.contains(at)
     });
+
     // Prefer to draw the operations that are nearest to the linearizability violation.
     let mut beside: Vec<usize> = beside.map(|(at, _)| at).collect();
     beside.sort_by_key(|&at| history.operations[at].call_ns.abs_diff(culprit.call_ns));
@@ -86,7 +90,10 @@ fn choose(history: &History, violation: &Violation) -> Vec<usize> {
     drawn.into_iter().collect()
 }
 
+/// Draws the operations `drawn` as an SVG element without styles.
 fn svg(history: &History, violation: &Violation, drawn: &[usize]) -> String {
+    // Each distinct time gets one column, however far it is from the previous one, and each client gets one
+    // lane.
     let operations = || drawn.iter().map(|&at| &history.operations[at]);
     let times: BTreeSet<u64> =
         operations().flat_map(|operation| [Some(operation.call_ns), operation.return_ns]).flatten().collect();
@@ -95,6 +102,7 @@ fn svg(history: &History, violation: &Violation, drawn: &[usize]) -> String {
     let lane: BTreeMap<u64, usize> = clients.iter().enumerate().map(|(at, client)| (*client, at)).collect();
     let number: BTreeMap<usize, usize> =
         violation.order.iter().enumerate().map(|(at, operation)| (*operation, at + 1)).collect();
+
     let width = LEFT + (column.len() + 2) * STEP_WIDTH;
     let height = TOP + clients.len() * LANE_HEIGHT + 10;
     let mut svg = format!(
@@ -104,6 +112,7 @@ fn svg(history: &History, violation: &Violation, drawn: &[usize]) -> String {
     let first_ns = times.first().copied().unwrap_or(0);
     let last_ns = times.last().copied().unwrap_or(0);
     let _ = writeln!(svg, "<text x=\"{LEFT}\" y=\"20\">{first_ns} ns to {last_ns} ns</text>");
+
     for (client, at) in &lane {
         let y = TOP + at * LANE_HEIGHT;
         let middle = y + BAR_HEIGHT / 2;
@@ -114,26 +123,32 @@ fn svg(history: &History, violation: &Violation, drawn: &[usize]) -> String {
             middle + 4
         );
     }
+
     for &at in drawn {
         let operation = &history.operations[at];
         let x_of = |time: u64| LEFT + column.get(&time).copied().unwrap_or(0) * STEP_WIDTH;
         let x = x_of(operation.call_ns);
         let end = operation.return_ns.map_or(width - 8, |time| x_of(time).max(x + 8));
         let y = TOP + lane.get(&operation.client).copied().unwrap_or(0) * LANE_HEIGHT;
-        let class = match (at == violation.culprit, number.contains_key(&at), operation.is_decided()) {
-            (true, ..) => "misfit",
-            (_, true, true) => "ok",
-            (_, _, false) => "open",
-            _ => "beside",
+
+        let class = if at == violation.culprit {
+            "misfit"
+        } else if !operation.is_decided() {
+            "open"
+        } else if number.contains_key(&at) {
+            "ok"
+        } else {
+            "beside"
         };
-        let place = number.get(&at).map_or_else(String::new, |number| format!("{number}: "));
-        let said = escape(&operation.describe());
+        let prefix = number.get(&at).map_or_else(String::new, |number| format!("{number}: "));
+        let description = escape(&operation.describe());
         let responded =
             operation.return_ns.map_or_else(|| "no answer".to_owned(), |time| format!("answered {time} ns"));
+
         let _ = writeln!(
             svg,
-            "<g class=\"{class}\"><title>{said}, called {} ns, {responded}</title><rect x=\"{x}\" y=\"{y}\" width=\"{}\" \
-             height=\"{BAR_HEIGHT}\" rx=\"3\"/><text x=\"{}\" y=\"{}\">{place}{}</text></g>",
+            "<g class=\"{class}\"><title>{description}, called {} ns, {responded}</title><rect x=\"{x}\" y=\"{y}\" width=\"{}\" \
+             height=\"{BAR_HEIGHT}\" rx=\"3\"/><text x=\"{}\" y=\"{}\">{prefix}{}</text></g>",
             operation.call_ns,
             end.saturating_sub(x),
             x + 4,
@@ -141,6 +156,7 @@ fn svg(history: &History, violation: &Violation, drawn: &[usize]) -> String {
             escape(&shorten(&operation.describe(), end.saturating_sub(x) / 7))
         );
     }
+
     svg += "</svg>\n";
     svg
 }

@@ -23,8 +23,8 @@ mod plan;
 mod txn;
 mod walk;
 
-use self::plan::Plan;
-use crate::history::{History, Kind, Outcome, Step, Text};
+use self::plan::ReplayPlan;
+use crate::history::{History, Kind, Operation, Outcome, Step, Text};
 use crate::verdict::{CheckMethod, Verdict};
 use crate::watch::Changes;
 
@@ -34,20 +34,26 @@ pub const MAX_STEPS: usize = 20_000_000;
 
 /// Returns whether a history's responses contain enough revisions to replay it in revision order.
 pub fn is_possible(history: &History) -> bool {
-    let mut reported = false;
-    history.operations.iter().filter(|operation| operation.is_decided()).all(|operation| {
-        reported |= operation.revision.is_some();
-        let has_position = operation.revision.is_some() || operation.key_revision.is_some();
-        match (&operation.kind, operation.outcome) {
-            (Kind::Append { .. }, _) => false,
-            (Kind::Get { value: None, .. }, _) => true,
-            (Kind::Delete { deleted: None, .. } | Kind::Clear { deleted: None }, Outcome::Ok) => false,
-            (Kind::Txn(txn), _) if txn.done().iter().any(lacks_result) => false,
-            (Kind::Get { .. }, _) | (_, Outcome::ConditionFailed) => has_position,
-            _ => operation.revision.is_some(),
-        }
-    }) && reported
-        && history.operations.iter().all(|operation| !matches!(operation.kind, Kind::Append { .. }))
+    let decided = || history.operations.iter().filter(|operation| operation.is_decided());
+    let is_append = |operation: &Operation| matches!(operation.kind, Kind::Append { .. });
+    decided().all(can_be_placed)
+        && decided().any(|operation| operation.revision.is_some())
+        && !history.operations.iter().any(is_append)
+}
+
+/// Returns whether the response of an executed operation is enough to give it a position.
+fn can_be_placed(operation: &Operation) -> bool {
+    let has_position = operation.revision.is_some() || operation.key_revision.is_some();
+    match (&operation.kind, operation.outcome) {
+        (Kind::Append { .. }, _) => false,
+        // A read of an absent key is placed by its time.
+        (Kind::Get { value: None, .. }, _) => true,
+        // Without its result, it is unknown whether a deletion created its revision.
+        (Kind::Delete { deleted: None, .. } | Kind::Clear { deleted: None }, Outcome::Ok) => false,
+        (Kind::Txn(txn), _) if txn.done().iter().any(lacks_result) => false,
+        (Kind::Get { .. }, _) | (_, Outcome::ConditionFailed) => has_position,
+        _ => operation.revision.is_some(),
+    }
 }
 
 fn lacks_result(step: &Step) -> bool {
@@ -68,6 +74,6 @@ pub fn check(history: &History) -> Verdict {
 /// Replays a history in revision order. Returns the key changes at each revision if the history is
 /// linearizable, and the checker's verdict otherwise.
 pub fn changes(history: &History) -> Result<Changes<Text, Text>, Verdict> {
-    let found = Plan::new(history).and_then(|plan| walk::run(&plan));
+    let found = ReplayPlan::new(history).and_then(|plan| walk::run(&plan));
     found.map_err(|verdict| *verdict)
 }

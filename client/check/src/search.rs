@@ -70,9 +70,11 @@ impl Events {
                 order.push((completed, true, operation));
             }
         }
+
         // If one operation's call and another's response have the same time, the two operations count as
         // concurrent.
         order.sort_unstable();
+
         let count = order.len() + 1;
         let mut events = Events {
             events: vec![(0, false)],
@@ -92,22 +94,27 @@ impl Events {
     }
 
     fn unlink(&mut self, at: usize) {
-        let (before, next) = (self.before[at], self.next[at]);
+        let before = self.before[at];
+        let next = self.next[at];
         self.next[before] = next;
         self.before[next] = before;
     }
 
     fn relink(&mut self, at: usize) {
-        let (before, next) = (self.before[at], self.next[at]);
+        let before = self.before[at];
+        let next = self.next[at];
         self.next[before] = at;
         self.before[next] = at;
     }
 
+    /// Removes a call and its response from the list. Both keep their own links, so that `put_back` can
+    /// restore them.
     fn lift(&mut self, call: usize) {
         self.unlink(call);
         self.unlink(self.responses[self.events[call].0]);
     }
 
+    /// Undoes the latest `lift`, in reverse order.
     fn put_back(&mut self, call: usize) {
         self.relink(self.responses[self.events[call].0]);
         self.relink(call);
@@ -170,7 +177,8 @@ struct Search<'a, M: Model> {
 /// operation indexes.
 pub fn search<M: Model>(model: &mut M, spans: &[Span], max_states: usize) -> Found<M::State> {
     let events = Events::new(spans);
-    let mut open: Vec<(u64, usize)> = Vec::new();
+
+    // Completed operations get their bits in order of call, and so do open ones, in their own bitset.
     let mut bit = vec![0; spans.len()];
     let mut completed = 0;
     for &(operation, is_response) in events.events.iter().skip(1) {
@@ -179,6 +187,8 @@ pub fn search<M: Model>(model: &mut M, spans: &[Span], max_states: usize) -> Fou
             completed += 1;
         }
     }
+
+    let mut open: Vec<(u64, usize)> = Vec::new();
     for (operation, span) in spans.iter().enumerate().filter(|(_, span)| span.return_ns.is_none()) {
         open.push((span.call_ns, operation));
     }
@@ -186,6 +196,7 @@ pub fn search<M: Model>(model: &mut M, spans: &[Span], max_states: usize) -> Fou
     for (at, &(_, operation)) in open.iter().enumerate() {
         bit[operation] = at;
     }
+
     let equal_before = (0..open.len())
         .map(|at| (0..at).rev().find(|&before| model.is_same(open[at].1, open[before].1)))
         .collect();
@@ -223,19 +234,16 @@ impl<M: Model> Search<'_, M> {
                 cursor = Cursor::Completed(self.events.next[HEAD]);
                 continue;
             }
+
             // No operation can be linearized next: record the longest order so far, and backtrack.
             if best.as_ref().is_none_or(|best| self.chosen.len() > best.order.len()) {
                 let order = self.chosen.iter().map(|choice| choice.operation).collect();
                 let culprit = self.events.events[self.first_response()].0;
                 best = Some(Stuck { order, state: self.state.clone(), culprit });
             }
-            match (self.backtrack(), best.take()) {
-                (Some(after), kept) => {
-                    cursor = after;
-                    best = kept;
-                }
-                (None, Some(best)) => return Found::Stuck(best),
-                (None, None) => return Found::GaveUp,
+            match self.backtrack() {
+                Some(alternative) => cursor = alternative,
+                None => return best.map_or(Found::GaveUp, Found::Stuck),
             }
         }
     }
@@ -254,46 +262,23 @@ impl<M: Model> Search<'_, M> {
         loop {
             match cursor {
                 Cursor::Completed(at) => {
-                    let (operation, is_response) = self.events.events[at];
+                    let (_, is_response) = self.events.events[at];
                     if is_response || at == HEAD {
                         cursor = Cursor::Open(0, at);
                         continue;
                     }
-                    if !(self.after_open && self.model.overwrites(operation))
-                        && let Some(next) = self.model.step(&self.state, operation)
-                    {
-                        let bit = self.bit[operation];
-                        self.done[bit / 64] |= 1 << (bit % 64);
-                        self.events.lift(at);
-                        if self.is_new(self.top.max(bit), &next) {
-                            self.choose(operation, next, cursor, bit, false);
-                            return true;
-                        }
-                        self.events.put_back(at);
-                        self.done[bit / 64] &= !(1 << (bit % 64));
+                    if self.try_completed(at) {
+                        return true;
                     }
                     cursor = Cursor::Completed(self.events.next[at]);
                 }
                 Cursor::Open(at, deadline) => {
-                    let Some(&(called, operation)) = self.open.get(at) else { return false };
+                    let Some(&(called, _)) = self.open.get(at) else { return false };
                     if called > self.events.times[deadline] {
                         return false;
                     }
-                    let bit = 1 << (at % 64);
-                    let in_turn = self.equal_before[at]
-                        .is_none_or(|before| self.open_done[before / 64] & (1 << (before % 64)) != 0);
-                    if in_turn
-                        && self.open_done[at / 64] & bit == 0
-                        && !(self.after_open && self.model.overwrites(operation))
-                        && let Some(next) = self.model.step(&self.state, operation)
-                        && next != self.state
-                    {
-                        self.open_done[at / 64] |= bit;
-                        if self.is_new(self.top, &next) {
-                            self.choose(operation, next, cursor, 0, true);
-                            return true;
-                        }
-                        self.open_done[at / 64] &= !bit;
+                    if self.try_open(at, deadline) {
+                        return true;
                     }
                     cursor = Cursor::Open(at + 1, deadline);
                 }
@@ -301,6 +286,59 @@ impl<M: Model> Search<'_, M> {
         }
     }
 
+    /// Linearizes the completed operation whose call is the event `at`, if that leads to a new state.
+    fn try_completed(&mut self, at: usize) -> bool {
+        let (operation, _) = self.events.events[at];
+        if self.hides_open(operation) {
+            return false;
+        }
+        let Some(next) = self.model.step(&self.state, operation) else { return false };
+
+        // `is_new` reads the bitset and the event list, so they are changed first, and restored if necessary.
+        let bit = self.bit[operation];
+        insert(&mut self.done, bit);
+        self.events.lift(at);
+        if !self.is_new(self.top.max(bit), &next) {
+            self.events.put_back(at);
+            remove(&mut self.done, bit);
+            return false;
+        }
+
+        self.choose(operation, next, Cursor::Completed(at), bit, false);
+        true
+    }
+
+    /// Linearizes the open operation at index `at` of `open`, if that leads to a new state.
+    fn try_open(&mut self, at: usize, deadline: usize) -> bool {
+        let (_, operation) = self.open[at];
+
+        // Equivalent open operations are interchangeable, so they are tried only in order of call.
+        let is_in_turn = self.equal_before[at].is_none_or(|before| contains(&self.open_done, before));
+        if !is_in_turn || contains(&self.open_done, at) || self.hides_open(operation) {
+            return false;
+        }
+        let Some(next) = self.model.step(&self.state, operation) else { return false };
+        if next == self.state {
+            return false;
+        }
+
+        insert(&mut self.open_done, at);
+        if !self.is_new(self.top, &next) {
+            remove(&mut self.open_done, at);
+            return false;
+        }
+
+        self.choose(operation, next, Cursor::Open(at, deadline), 0, true);
+        true
+    }
+
+    /// Returns whether `operation` would overwrite the open operation that was linearized last. The order
+    /// without that open operation leads to the same state, so this one need not be explored.
+    fn hides_open(&self, operation: usize) -> bool {
+        self.after_open && self.model.overwrites(operation)
+    }
+
+    /// Appends an operation to the candidate linearization, and saves what backtracking must restore.
     fn choose(&mut self, operation: usize, next: M::State, cursor: Cursor, bit: usize, open: bool) {
         let state = std::mem::replace(&mut self.state, next);
         self.chosen.push(Choice { operation, state, top: self.top, after_open: self.after_open, cursor });
@@ -314,15 +352,16 @@ impl<M: Model> Search<'_, M> {
         self.state = choice.state;
         self.top = choice.top;
         self.after_open = choice.after_open;
+
         let bit = self.bit[choice.operation];
         Some(match choice.cursor {
             Cursor::Completed(at) => {
-                self.done[bit / 64] &= !(1 << (bit % 64));
+                remove(&mut self.done, bit);
                 self.events.put_back(at);
                 Cursor::Completed(self.events.next[at])
             }
             Cursor::Open(at, deadline) => {
-                self.open_done[bit / 64] &= !(1 << (bit % 64));
+                remove(&mut self.open_done, bit);
                 Cursor::Open(at + 1, deadline)
             }
         })
@@ -342,16 +381,31 @@ impl<M: Model> Search<'_, M> {
         let mut set = Vec::with_capacity(1 + until - from);
         set.push(from as u64);
         set.extend_from_slice(&self.done[from..until]);
-        let least = self.seen.entry((set.into(), state.clone())).or_default();
+
+        let minimal = self.seen.entry((set.into(), state.clone())).or_default();
         let open = &self.open_done;
-        let within = |one: &[u64], other: &[u64]| one.iter().zip(other).all(|(one, other)| one & !other == 0);
-        if least.iter().any(|set| within(set, open)) {
+        let is_subset =
+            |one: &[u64], other: &[u64]| one.iter().zip(other).all(|(one, other)| one & !other == 0);
+        if minimal.iter().any(|set| is_subset(set, open)) {
             return false;
         }
-        let before = least.len();
-        least.retain(|set| !within(open, set));
-        self.states = self.states + 1 + least.len() - before;
-        least.push(open.clone().into());
+
+        let before = minimal.len();
+        minimal.retain(|set| !is_subset(open, set));
+        self.states = self.states + 1 + minimal.len() - before;
+        minimal.push(open.clone().into());
         true
     }
+}
+
+fn contains(set: &[u64], bit: usize) -> bool {
+    set[bit / 64] & (1 << (bit % 64)) != 0
+}
+
+fn insert(set: &mut [u64], bit: usize) {
+    set[bit / 64] |= 1 << (bit % 64);
+}
+
+fn remove(set: &mut [u64], bit: usize) {
+    set[bit / 64] &= !(1 << (bit % 64));
 }

@@ -62,6 +62,9 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         if open != revision {
             wrong!("revision {revision} comes before the end of {open}");
         }
+
+        // The event must skip no earlier change, and must be a change that happened and that the watcher
+        // wants.
         self.misses_nothing(changes, &wants, revision - 1)?;
         match changes.get(&revision).and_then(|changed| changed.get(key)) {
             None => wrong!("key {key:?} did not change at {revision}"),
@@ -73,6 +76,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
             }
             Some(_) => {}
         }
+
         let (_, keys) = self.open.get_or_insert_with(|| (revision, BTreeSet::new()));
         if !keys.insert(key.clone()) {
             wrong!("key {key:?} at {revision} comes twice");
@@ -113,6 +117,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         if revision < self.complete {
             wrong!("progress up to {revision} comes after everything up to {} had arrived", self.complete);
         }
+
         self.misses_nothing(changes, wants, revision)?;
         self.complete = revision;
         Ok(())
@@ -123,6 +128,7 @@ impl<K: Ord + Clone + Debug> Watcher<K> {
         self.open = None;
     }
 
+    /// Checks that the watcher wants no change after `complete`, up to and including the revision `through`.
     fn misses_nothing<V>(
         &self,
         changes: &Changes<K, V>,

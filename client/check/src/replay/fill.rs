@@ -28,6 +28,7 @@ impl Walk<'_> {
             left.retain(|&at| self.may_explain_an_absence(at));
             left.push(NONE);
         }
+
         let Some(first) = left.pop() else {
             return Err(self.unexplained_revision());
         };
@@ -35,6 +36,7 @@ impl Walk<'_> {
         self.take(first)
     }
 
+    /// Replays the unknown-outcome write `at` as the creator of the current revision.
     fn take(&mut self, at: usize) -> Result<(), Contradiction> {
         if at == NONE {
             // No further unknown-outcome write took effect, so skip to the last position of the replay.
@@ -54,32 +56,35 @@ impl Walk<'_> {
             Step::Delete { key, .. } => wanted(plan.key(key)),
             _ => false,
         };
+
         // If a remaining unknown-outcome transaction can delete a key that was seen absent, any write may
         // make that transaction's conditions hold.
-        if plan.unknown.iter().any(|&other| match &plan.operation(other).kind {
-            Kind::Txn(txn) => !self.used.contains(&other) && txn.steps().any(deletes_wanted),
+        let may_delete_wanted = |other: &usize| match &plan.operation(*other).kind {
+            Kind::Txn(txn) => !self.used.contains(other) && txn.steps().any(deletes_wanted),
             _ => false,
-        }) {
+        };
+        if plan.unknown.iter().any(may_delete_wanted) {
             return true;
         }
+
+        let enables_deletion =
+            |key: usize| wanted(key) && plan.unknown.iter().any(|&other| self.waits_for_a_value(other, key));
         let key = plan.key_of[at];
         match &plan.operation(at).kind {
             // No remaining unknown-outcome transaction deletes a key that was seen absent. A transaction can
             // therefore help to explain the key's absence only through a put that enables a conditional
             // delete.
             Kind::Txn(txn) => txn.steps().any(|step| match step {
-                Step::Put { key, .. } => {
-                    let key = plan.key(key);
-                    wanted(key) && plan.unknown.iter().any(|&other| self.waits_for_a_value(other, key))
-                }
+                Step::Put { key, .. } => enables_deletion(plan.key(key)),
                 _ => false,
             }),
             Kind::Clear { .. } => (0..self.state.len()).any(wanted),
             Kind::Delete { .. } => wanted(key),
-            _ => wanted(key) && plan.unknown.iter().any(|&other| self.waits_for_a_value(other, key)),
+            _ => enables_deletion(key),
         }
     }
 
+    /// Returns whether `at` is an unused deletion of `key` whose condition a put could make true.
     fn waits_for_a_value(&self, at: usize, key: usize) -> bool {
         let operation = self.plan.operation(at);
         matches!(operation.kind, Kind::Delete { .. })
@@ -96,6 +101,7 @@ impl Walk<'_> {
             self.backtracked_at = self.backtracked_at.max(self.position);
             self.return_to(choice.mark);
             let Some(next) = choice.left.pop() else { continue };
+
             self.marks.push(choice.mark);
             self.choices.push(choice);
             let fits = self.take(next).and_then(|()| self.check_reads());
@@ -113,33 +119,44 @@ impl Walk<'_> {
         let plan = self.plan;
         let due_ns = plan.due_ns[self.position];
         let called = plan.unknown.partition_point(|&at| plan.operation(at).call_ns <= due_ns);
-        let seen = &plan.seen_keys[self.position];
-        // Whether no operation observed the key's current state after the revision being replayed.
-        let is_unseen = |key: usize| {
-            let looked = self.state[key].as_ref().and_then(|(_, made)| plan.observers.get(&(key, *made)));
-            looked.is_none_or(|observers| observers.max_call_ns <= due_ns)
-        };
-        let fits = |at: usize, operation: &Operation| {
-            let key = plan.key_of[at];
-            if plan.reserved.get(&at).is_some_and(|position| *position != self.position) {
-                return false;
-            }
-            if let Kind::Txn(txn) = &operation.kind {
-                let changes: Vec<usize> = self.changes(txn).map(|(key, _)| key).collect();
-                let makes_what_was_seen = seen.iter().all(|seen| changes.contains(seen));
-                return !changes.is_empty() && makes_what_was_seen && changes.into_iter().all(is_unseen);
-            }
-            if seen.iter().any(|seen| *seen != key) {
-                return false;
-            }
-            match operation.kind {
-                Kind::Clear { .. } => return self.state.iter().any(Option::is_some),
-                Kind::Delete { .. } if self.state[key].is_none() => return false,
-                _ => {}
-            }
-            self.holds(operation, key) && is_unseen(key)
-        };
         let unknown = plan.unknown[..called].iter().copied();
-        unknown.filter(|at| !self.used.contains(at) && fits(*at, plan.operation(*at))).collect()
+        unknown.filter(|at| !self.used.contains(at) && self.may_create_revision(*at)).collect()
+    }
+
+    /// Returns whether the unknown-outcome write `at` would change the current state, in a way that fits what
+    /// was observed at the revision being replayed.
+    fn may_create_revision(&self, at: usize) -> bool {
+        let plan = self.plan;
+        if plan.reserved.get(&at).is_some_and(|position| *position != self.position) {
+            return false;
+        }
+
+        let operation = plan.operation(at);
+        let seen = &plan.seen_keys[self.position];
+        if let Kind::Txn(txn) = &operation.kind {
+            let changes: Vec<usize> = self.changes(txn).map(|(key, _)| key).collect();
+            let writes_all_seen = seen.iter().all(|seen| changes.contains(seen));
+            return !changes.is_empty()
+                && writes_all_seen
+                && changes.into_iter().all(|key| self.may_change(key));
+        }
+
+        let key = plan.key_of[at];
+        if seen.iter().any(|seen| *seen != key) {
+            return false;
+        }
+        match operation.kind {
+            Kind::Clear { .. } => self.state.iter().any(Option::is_some),
+            Kind::Delete { .. } if self.state[key].is_none() => false,
+            _ => self.holds(operation, key) && self.may_change(key),
+        }
+    }
+
+    /// Returns whether no operation observed the key's current state after the revision being replayed.
+    fn may_change(&self, key: usize) -> bool {
+        let plan = self.plan;
+        let observers =
+            self.state[key].as_ref().and_then(|(_, written)| plan.observers.get(&(key, *written)));
+        observers.is_none_or(|observers| observers.max_call_ns <= plan.due_ns[self.position])
     }
 }

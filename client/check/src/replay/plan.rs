@@ -17,7 +17,7 @@ pub(super) struct Observers {
 /// All operations with their positions. A *position* is a revision relative to the start of the history. Keys
 /// are interned as indexes.
 #[derive(Debug)]
-pub(super) struct Plan<'a> {
+pub(super) struct ReplayPlan<'a> {
     pub(super) history: &'a History,
     /// For each operation, the interned index of its key; `usize::MAX` if the operation has several keys.
     pub(super) key_of: Vec<usize>,
@@ -63,10 +63,11 @@ pub(super) struct Plan<'a> {
     pub(super) end: usize,
 }
 
-impl<'a> Plan<'a> {
-    pub(super) fn new(history: &'a History) -> Result<Plan<'a>, Box<Verdict>> {
+impl<'a> ReplayPlan<'a> {
+    /// Assigns the positions. Fails if the revisions alone already show a violation.
+    pub(super) fn new(history: &'a History) -> Result<ReplayPlan<'a>, Box<Verdict>> {
         let operations = &history.operations;
-        let mut plan = Plan {
+        let mut plan = ReplayPlan {
             history,
             key_of: vec![usize::MAX; operations.len()],
             keys: Vec::new(),
@@ -87,11 +88,16 @@ impl<'a> Plan<'a> {
             gaps: 0,
             end: 0,
         };
+
         plan.number_keys();
         plan.find_unknown();
         plan.place_writes()?;
+        plan.place_last_seen()?;
+        plan.index_deletions();
         plan.place_observers()?;
         plan.reserve();
+
+        // Add a position for each unknown-outcome write that no gap needs.
         plan.end = plan.writes.len();
         let positions = plan.end + plan.unknown.len() - plan.gaps;
         plan.writes.resize(positions, None);
@@ -101,6 +107,7 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
+    /// Interns all keys, and sizes the indexes by key.
     fn number_keys(&mut self) {
         for (at, operation) in self.history.operations.iter().enumerate() {
             if let Some(key) = operation.key() {
@@ -127,34 +134,42 @@ impl<'a> Plan<'a> {
         self.numbers.get(key).copied().unwrap_or(usize::MAX)
     }
 
+    /// Collects the writes with an unknown outcome, and the keys that they may have changed or deleted.
     fn find_unknown(&mut self) {
         self.is_open = vec![false; self.keys.len()];
         self.may_be_deleted_ns = vec![u64::MAX; self.keys.len()];
+
         for (at, operation) in self.history.operations.iter().enumerate() {
-            if operation.outcome == Outcome::Unknown && operation.is_write() {
-                self.unknown.push(at);
-                if let Kind::Txn(txn) = &operation.kind {
-                    for step in txn.steps() {
-                        let key = self.key(step.key());
-                        self.is_open[key] |= !matches!(step, Step::Get { .. });
-                        if let Step::Delete { .. } = step {
-                            self.may_be_deleted_ns[key] = operation.call_ns.min(self.may_be_deleted_ns[key]);
-                        }
+            if operation.outcome != Outcome::Unknown || !operation.is_write() {
+                continue;
+            }
+            self.unknown.push(at);
+
+            // Either branch of a transaction may have run.
+            if let Kind::Txn(txn) = &operation.kind {
+                for step in txn.steps() {
+                    let key = self.key(step.key());
+                    self.is_open[key] |= !matches!(step, Step::Get { .. });
+                    if let Step::Delete { .. } = step {
+                        self.may_be_deleted_ns[key] = operation.call_ns.min(self.may_be_deleted_ns[key]);
                     }
-                    continue;
                 }
-                let keys = match self.key_of[at] {
-                    usize::MAX => 0..self.keys.len(),
-                    key => key..key + 1,
-                };
-                self.is_open[keys.clone()].fill(true);
-                if matches!(operation.kind, Kind::Delete { .. } | Kind::Clear { .. }) {
-                    for from_ns in &mut self.may_be_deleted_ns[keys] {
-                        *from_ns = operation.call_ns.min(*from_ns);
-                    }
+                continue;
+            }
+
+            // A clear has no key of its own, and affects all of them.
+            let keys = match self.key_of[at] {
+                usize::MAX => 0..self.keys.len(),
+                key => key..key + 1,
+            };
+            self.is_open[keys.clone()].fill(true);
+            if matches!(operation.kind, Kind::Delete { .. } | Kind::Clear { .. }) {
+                for from_ns in &mut self.may_be_deleted_ns[keys] {
+                    *from_ns = operation.call_ns.min(*from_ns);
                 }
             }
         }
+
         self.unknown.sort_by_key(|&at| self.history.operations[at].call_ns);
     }
 
@@ -174,6 +189,7 @@ impl<'a> Plan<'a> {
             }
     }
 
+    /// Places each acknowledged write at its revision, and counts the gaps between them.
     fn place_writes(&mut self) -> Result<(), Box<Verdict>> {
         let operations = &self.history.operations;
         let mut placed: Vec<(u64, usize)> = Vec::new();
@@ -181,6 +197,7 @@ impl<'a> Plan<'a> {
             placed.push((operation.revision.unwrap_or(0), at));
         }
         placed.sort_unstable();
+
         let mut gaps = 0;
         for (revision, at) in placed {
             let Some(position) =
@@ -189,12 +206,15 @@ impl<'a> Plan<'a> {
                 let why = format!("revision {revision} existed before the history began");
                 return Err(self.violation(at, why));
             };
-            let due = self.writes.len() as u64;
-            if position < due {
+
+            let next = self.writes.len() as u64;
+            if position < next {
                 let why = format!("two writes created revision {revision}");
                 return Err(self.violation(at, why));
             }
-            gaps += position - due;
+
+            // Each skipped revision needs its own write with an unknown outcome.
+            gaps += position - next;
             if gaps > self.unknown.len() as u64 {
                 let why = format!(
                     "up to revision {revision}, {gaps} revisions are in no answer, but only {} writes have an unknown outcome: \
@@ -203,16 +223,25 @@ impl<'a> Plan<'a> {
                 );
                 return Err(self.violation(at, why));
             }
+
             self.writes.resize(position as usize, None);
             self.writes.push(Some(at));
         }
-        // Revisions that were seen after the last known write must also come from writes with an unknown
-        // outcome.
+
+        self.gaps = gaps as usize;
+        Ok(())
+    }
+
+    /// Adds gaps for the revisions that were seen after the last acknowledged write. They must also come from
+    /// writes with an unknown outcome.
+    fn place_last_seen(&mut self) -> Result<(), Box<Verdict>> {
+        let operations = &self.history.operations;
         let seen = operations.iter().filter(|operation| operation.is_decided());
         let seen = seen.flat_map(|operation| [operation.revision, operation.key_revision]);
         let last = seen.flatten().max().unwrap_or(0).saturating_sub(self.history.from_revision);
         let more = (last + 1).saturating_sub(self.writes.len() as u64);
-        if gaps + more > self.unknown.len() as u64 {
+
+        if self.gaps as u64 + more > self.unknown.len() as u64 {
             let by_revision =
                 |at: &usize| operations[*at].revision.max(operations[*at].key_revision).unwrap_or_default();
             let at = (0..operations.len()).filter(|&at| operations[at].is_decided()).max_by_key(by_revision);
@@ -220,8 +249,15 @@ impl<'a> Plan<'a> {
                 format!("it saw revision {}, which no operation created", last + self.history.from_revision);
             return Err(self.violation(at.unwrap_or_default(), why));
         }
+
         self.writes.resize(self.writes.len() + more as usize, None);
-        self.gaps = (gaps + more) as usize;
+        self.gaps += more as usize;
+        Ok(())
+    }
+
+    /// Records the positions at which acknowledged writes deleted a key, or all keys.
+    fn index_deletions(&mut self) {
+        let operations = &self.history.operations;
         for position in 1..self.writes.len() {
             let Some(at) = self.writes[position] else { continue };
             match &operations[at].kind {
@@ -238,59 +274,24 @@ impl<'a> Plan<'a> {
                 _ => {}
             }
         }
-        Ok(())
     }
 
+    /// Places the executed operations that changed nothing. If several are wrong, the last one is reported.
     fn place_observers(&mut self) -> Result<(), Box<Verdict>> {
         let positions = self.writes.len();
         self.exact = vec![Vec::new(); positions];
         self.seen_keys = vec![Vec::new(); positions];
+
         let mut wrong = None;
         for (at, operation) in self.history.operations.iter().enumerate() {
             if !operation.is_decided() || Self::changes(operation) {
                 continue;
             }
-            let position = |revision: u64| {
-                let position = revision.checked_sub(self.history.from_revision)? as usize;
-                (position < positions).then_some(position)
-            };
-            let key = self.key_of[at];
-            let is_inconsistent = match (&operation.kind, operation.outcome, operation.key_revision) {
-                (Kind::Get { value, .. }, _, Some(seen)) => value.is_some() != (seen > 0),
-                (_, Outcome::ConditionFailed, Some(0)) => {
-                    matches!(operation.condition, Some(Condition::Absent | Condition::Revision(0)))
-                }
-                _ => false,
-            };
-            if is_inconsistent {
-                wrong = Some((at, "its response contradicts itself".to_owned()));
-                continue;
-            }
-            if let Some(seen) = operation.key_revision.filter(|seen| *seen > 0) {
-                let Some(seen) = position(seen).filter(|seen| *seen > 0) else {
-                    wrong = Some((at, "it saw a revision from before the history began".to_owned()));
-                    continue;
-                };
-                if !self.seen_keys[seen].contains(&key) {
-                    if !self.seen_keys[seen].is_empty() && !self.may_be_a_txn(seen) {
-                        wrong = Some((at, format!("revision {} was seen for two keys", self.revision(seen))));
-                        continue;
-                    }
-                    self.seen_keys[seen].push(key);
-                }
-                let observers = self.observers.entry((key, seen)).or_default();
-                observers.operations.push(at);
-                observers.max_call_ns = observers.max_call_ns.max(operation.call_ns);
-            } else if operation.revision.is_none() {
-                self.absent[key].push(at);
-            }
-            if let Some(revision) = operation.revision {
-                match position(revision) {
-                    Some(position) => self.exact[position].push(at),
-                    None => wrong = Some((at, format!("revision {revision} did not exist"))),
-                }
+            if let Err(why) = self.place_observer(at) {
+                wrong = Some((at, why));
             }
         }
+
         // Sort operations that saw the same state by call time, the order in which their timing is least
         // likely to conflict.
         for observers in self.absent.iter_mut().chain(&mut self.exact) {
@@ -299,6 +300,61 @@ impl<'a> Plan<'a> {
         wrong.map_or(Ok(()), |(at, why)| Err(self.violation(at, why)))
     }
 
+    /// Places one operation that changed nothing, or returns why its response is impossible.
+    fn place_observer(&mut self, at: usize) -> Result<(), String> {
+        let operation = self.operation(at);
+        let key = self.key_of[at];
+        if Self::contradicts_itself(operation) {
+            return Err("its response contradicts itself".to_owned());
+        }
+
+        // The key's revision names the write whose result the operation saw.
+        if let Some(key_revision) = operation.key_revision.filter(|revision| *revision > 0) {
+            let Some(seen) = self.position(key_revision).filter(|position| *position > 0) else {
+                return Err("it saw a revision from before the history began".to_owned());
+            };
+            if !self.seen_keys[seen].contains(&key) {
+                if !self.seen_keys[seen].is_empty() && !self.may_be_a_txn(seen) {
+                    return Err(format!("revision {} was seen for two keys", self.revision(seen)));
+                }
+                self.seen_keys[seen].push(key);
+            }
+
+            let observers = self.observers.entry((key, seen)).or_default();
+            observers.operations.push(at);
+            observers.max_call_ns = observers.max_call_ns.max(operation.call_ns);
+        } else if operation.revision.is_none() {
+            self.absent[key].push(at);
+        }
+
+        // The store's revision fixes the operation's position exactly.
+        if let Some(revision) = operation.revision {
+            let position =
+                self.position(revision).ok_or_else(|| format!("revision {revision} did not exist"))?;
+            self.exact[position].push(at);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the key's revision in a response disagrees with the rest of it about the key's
+    /// existence.
+    fn contradicts_itself(operation: &Operation) -> bool {
+        match (&operation.kind, operation.outcome, operation.key_revision) {
+            (Kind::Get { value, .. }, _, Some(seen)) => value.is_some() != (seen > 0),
+            (_, Outcome::ConditionFailed, Some(0)) => {
+                matches!(operation.condition, Some(Condition::Absent | Condition::Revision(0)))
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the position of a revision, or `None` if it lies outside the history.
+    fn position(&self, revision: u64) -> Option<usize> {
+        let position = revision.checked_sub(self.history.from_revision)? as usize;
+        (position < self.writes.len()).then_some(position)
+    }
+
+    /// Returns whether a transaction may have created the revision at `position`.
     fn may_be_a_txn(&self, position: usize) -> bool {
         let is_txn = |at: usize| matches!(self.history.operations[at].kind, Kind::Txn(_));
         match self.writes[position] {
@@ -311,6 +367,9 @@ impl<'a> Plan<'a> {
     /// observed at that revision.
     fn reserve(&mut self) {
         let operations = &self.history.operations;
+
+        // Map each key and value to the only unknown-outcome write that stores it, or to `None` if there are
+        // several.
         let mut puts: HashMap<(usize, &Text), Option<usize>> = HashMap::new();
         for &at in &self.unknown {
             let mut put = |key: usize, value| {
@@ -327,6 +386,7 @@ impl<'a> Plan<'a> {
                 _ => {}
             }
         }
+
         for ((key, position), observers) in &self.observers {
             let read = observers.operations.iter().find_map(|&at| match &operations[at].kind {
                 Kind::Get { value, .. } => value.as_ref(),
@@ -341,12 +401,15 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Computes `known_ns` and `due_ns`.
     fn find_times(&mut self) {
         let operations = &self.history.operations;
         let returned = |at: usize| operations[at].return_ns.unwrap_or(u64::MAX);
         let positions = self.writes.len();
         self.known_ns = vec![0; positions];
         self.due_ns = vec![u64::MAX; positions];
+
+        // Start with the times of the operations at each position.
         for position in 0..positions {
             if let Some(at) = self.writes[position] {
                 self.known_ns[position] = operations[at].call_ns;
@@ -361,6 +424,8 @@ impl<'a> Plan<'a> {
                 self.due_ns[*position] = self.due_ns[*position].min(returned(at));
             }
         }
+
+        // A call also constrains all later positions, and a response all earlier ones.
         for position in 1..positions {
             self.known_ns[position] = self.known_ns[position].max(self.known_ns[position - 1]);
         }

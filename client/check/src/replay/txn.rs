@@ -28,16 +28,17 @@ impl Walk<'_> {
             let hold = if holds { "hold" } else { "do not hold" };
             return Err(self.contradiction(at, None, format!("its conditions {hold}")));
         }
+
         for step in txn.done() {
             let key = self.plan.key(step.key());
-            let is = self.state[key].as_ref().map(|(value, _)| value);
+            let current = self.state[key].as_ref().map(|(value, _)| value);
             let agrees = match step {
-                Step::Get { value, .. } => value.as_ref() == is,
+                Step::Get { value, .. } => value.as_ref() == current,
                 Step::Put { .. } => true,
-                Step::Delete { deleted, .. } => deleted.is_none_or(|reported| reported == is.is_some()),
+                Step::Delete { deleted, .. } => deleted.is_none_or(|reported| reported == current.is_some()),
             };
             if !agrees {
-                let now = is.map_or("absent", |value| value);
+                let now = current.map_or("absent", |value| value);
                 return Err(self.contradiction(at, Some(key), format!("{} was {now}", step.key())));
             }
         }
@@ -51,6 +52,7 @@ impl Walk<'_> {
             self.txn_agrees(at, txn)?;
         }
         self.not_before(at, operation.call_ns)?;
+
         let changes: Vec<_> = self.changes(txn).collect();
         if changes.is_empty() {
             return Err(self.contradiction(at, None, "there was nothing to change".to_owned()));

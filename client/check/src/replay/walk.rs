@@ -5,7 +5,7 @@
 
 use super::MAX_STEPS;
 use super::fill::Choice;
-use super::plan::Plan;
+use super::plan::ReplayPlan;
 use crate::history::{Condition, Kind, Operation, Outcome, Text};
 use crate::verdict::{Verdict, Violation};
 use crate::watch::Changes;
@@ -29,13 +29,16 @@ type KeyState = Option<(Text, usize)>;
 /// An entry of the undo log, which lets the replay backtrack.
 #[derive(Debug)]
 enum Undo {
+    /// A key, its previous state, and the time since which it had that state.
     Key(usize, KeyState, u64),
     /// A key, and how many of the reads that found it absent had been placed in the replay order.
     Settled(usize, usize),
+    /// A read that was added to `Walk::early`.
     Early(usize),
     /// A read of an absent key that the replay deferred to a later revision, and the read's previous entry in
     /// `Walk::deferred_at`.
     Deferred(usize, Option<usize>),
+    /// A write that was added to `Walk::used`.
     Used(usize),
 }
 
@@ -51,7 +54,7 @@ pub(super) struct Mark {
 
 #[derive(Debug)]
 pub(super) struct Walk<'a> {
-    pub(super) plan: &'a Plan<'a>,
+    pub(super) plan: &'a ReplayPlan<'a>,
     /// The next position (relative revision) to replay.
     pub(super) position: usize,
     /// The earliest time at which the next replayed operation can have taken effect.
@@ -59,11 +62,12 @@ pub(super) struct Walk<'a> {
     pub(super) state: Vec<KeyState>,
     /// For each key, the time since which it has had its current state.
     since_ns: Vec<u64>,
+    /// The number of keys that exist.
     present: u64,
     /// All changes replayed so far, each as position (relative revision), key, and new value.
     changed: Vec<(usize, usize, Option<Text>)>,
-    /// For each key, how many of the reads that found it absent ([`Plan::absent`], in order of call time)
-    /// have been placed in the replay order.
+    /// For each key, how many of the reads that found it absent ([`ReplayPlan::absent`], in order of call
+    /// time) have been placed in the replay order.
     settled: Vec<usize>,
     /// Reads that found their key absent and were placed in the replay order ahead of their turn, so that the
     /// per-key count `settled` does not include them.
@@ -86,59 +90,70 @@ pub(super) struct Walk<'a> {
     steps: usize,
 }
 
+/// A replay that ended in a contradiction.
+struct Attempt {
+    position: usize,
+    contradiction: Contradiction,
+    order: Vec<usize>,
+    /// The state of the culprit's key, for display.
+    state: String,
+}
+
+impl Attempt {
+    fn into_violation(self, plan: &ReplayPlan<'_>) -> Violation {
+        let Attempt { contradiction: Contradiction { why, culprit, .. }, order, state, .. } = self;
+        let operation = plan.operation(culprit);
+        let why = format!("`{}`: {why}", operation.describe());
+        Violation { why, key: operation.key().cloned(), order, state, culprit }
+    }
+}
+
 /// Replays the history in revision order, backtracking where that may resolve a contradiction. Returns the
 /// changes at each revision.
-pub(super) fn run(plan: &Plan<'_>) -> Result<Changes<Text, Text>, Box<Verdict>> {
+pub(super) fn run(plan: &ReplayPlan<'_>) -> Result<Changes<Text, Text>, Box<Verdict>> {
     let mut walk = Walk::new(plan);
-    let mut furthest: Option<(usize, Contradiction, Vec<usize>, String)> = None;
+    let mut furthest: Option<Attempt> = None;
     let mut outcome = walk.step_all();
     loop {
         let Err(contradiction) = outcome else { return Ok(walk.changes_made()) };
-        if let Some(waited) = contradiction.waited
-            && let Some(&deferred_at) = walk.deferred_at.get(&waited)
-            && walk.steps <= MAX_STEPS
-            && walk.forced.insert((waited, deferred_at))
-        {
-            if !walk.go_back(deferred_at) {
-                let (forced, steps) = (std::mem::take(&mut walk.forced), walk.steps);
-                walk = Walk { forced, steps, ..Walk::new(plan) };
-            }
+        if walk.undo_deferral(&contradiction) {
             outcome = walk.step_all();
             continue;
         }
+
+        // Report a final contradiction if there is one, and otherwise the attempt that got furthest.
         let certain = contradiction.certain || walk.choices.is_empty();
-        if certain || furthest.as_ref().is_none_or(|(position, ..)| walk.position > *position) {
-            let shown = walk.show(contradiction.culprit);
-            furthest = Some((walk.position, contradiction, walk.order.clone(), shown));
+        if certain || furthest.as_ref().is_none_or(|attempt| walk.position > attempt.position) {
+            let state = walk.show(contradiction.culprit);
+            furthest =
+                Some(Attempt { position: walk.position, contradiction, order: walk.order.clone(), state });
         }
+
+        // Try another unknown-outcome write, unless that cannot help or has taken too long.
         let gave_up = walk.steps > MAX_STEPS + plan.writes.len();
-        let again = if certain || gave_up { None } else { walk.backtrack() };
-        if let Some(fits) = again {
+        if !certain
+            && !gave_up
+            && let Some(fits) = walk.backtrack()
+        {
             outcome = fits.and_then(|()| walk.step_all());
             continue;
         }
-        let Some((_, contradiction, order, state)) = furthest else { return Ok(walk.changes_made()) };
+
+        let Some(attempt) = furthest else { return Ok(walk.changes_made()) };
         if gave_up && !certain {
             let why = format!(
                 "too many ways in which unknown writes may have created the missing revisions; the best attempt ends \
                  with: {}",
-                contradiction.why
+                attempt.contradiction.why
             );
             return Err(Box::new(Verdict::Undecided(why)));
         }
-        let operation = plan.operation(contradiction.culprit);
-        return Err(Box::new(Verdict::Violation(Box::new(Violation {
-            why: format!("`{}`: {}", operation.describe(), contradiction.why),
-            key: operation.key().cloned(),
-            order,
-            state,
-            culprit: contradiction.culprit,
-        }))));
+        return Err(Box::new(Verdict::Violation(Box::new(attempt.into_violation(plan)))));
     }
 }
 
 impl<'a> Walk<'a> {
-    fn new(plan: &'a Plan<'a>) -> Walk<'a> {
+    fn new(plan: &'a ReplayPlan<'a>) -> Walk<'a> {
         Walk {
             plan,
             position: 0,
@@ -161,6 +176,24 @@ impl<'a> Walk<'a> {
         }
     }
 
+    /// If a read of an absent key was deferred for too long, rewinds to its last deferral and forbids that
+    /// one. Returns whether it did.
+    fn undo_deferral(&mut self, contradiction: &Contradiction) -> bool {
+        let Some(read) = contradiction.waited else { return false };
+        let Some(&deferred_at) = self.deferred_at.get(&read) else { return false };
+        if self.steps > MAX_STEPS || !self.forced.insert((read, deferred_at)) {
+            return false;
+        }
+
+        // A restart keeps the forbidden deferrals and the step count, so that the replay terminates.
+        if !self.go_back(deferred_at) {
+            let forced = std::mem::take(&mut self.forced);
+            *self = Walk { forced, steps: self.steps, ..Walk::new(self.plan) };
+        }
+        true
+    }
+
+    /// Replays all remaining positions, up to the first contradiction.
     fn step_all(&mut self) -> Result<(), Contradiction> {
         while self.position < self.plan.writes.len() {
             self.steps += 1;
@@ -174,6 +207,7 @@ impl<'a> Walk<'a> {
             self.check_reads()?;
             self.position += 1;
         }
+
         // Reads that found a key absent and are not yet ordered must be consistent with the store's final
         // state.
         for key in 0..self.state.len() {
@@ -194,11 +228,7 @@ impl<'a> Walk<'a> {
             let operation = plan.operation(at);
             match &operation.kind {
                 Kind::Clear { .. } if self.present > 0 => {
-                    return Err(self.contradiction(
-                        at,
-                        None,
-                        format!("there were {} keys to clear", self.present),
-                    ));
+                    return Err(self.wrong_count(at));
                 }
                 Kind::Clear { .. } => {}
                 Kind::Txn(txn) => self.txn_agrees(at, txn)?,
@@ -221,15 +251,13 @@ impl<'a> Walk<'a> {
             (Kind::Delete { .. }, _) => value.is_some(),
             _ => false,
         };
+
         let revision = state.as_ref().map_or(0, |(_, position)| self.plan.revision(*position));
         if wrong || operation.key_revision.is_some_and(|seen| seen != revision) {
             let now = self.plan.revision(self.position);
             let text = value.map_or("absent", |value| value);
-            return Err(self.contradiction(
-                at,
-                Some(key),
-                format!("at revision {now}, {} was {text}", self.plan.keys[key]),
-            ));
+            let why = format!("at revision {now}, {} was {text}", self.plan.keys[key]);
+            return Err(self.contradiction(at, Some(key), why));
         }
         Ok(())
     }
@@ -254,44 +282,58 @@ impl<'a> Walk<'a> {
     /// Applies the write that creates the revision being replayed.
     pub(super) fn write(&mut self, at: usize) -> Result<(), Contradiction> {
         let operation = self.plan.operation(at);
-        let key = self.plan.key_of[at];
-        if let Kind::Clear { deleted } = operation.kind {
-            if operation.outcome == Outcome::Ok && deleted.is_some_and(|reported| reported != self.present) {
-                return Err(self.contradiction(
-                    at,
-                    None,
-                    format!("there were {} keys to clear", self.present),
-                ));
-            }
-            self.not_before(at, operation.call_ns)?;
-            let there = (0..self.state.len()).filter(|key| self.state[*key].is_some());
-            let changes: Vec<_> = there.map(|key| (key, None)).collect();
-            self.change(at, &changes)?;
-        } else if let Kind::Txn(txn) = &operation.kind {
-            self.write_txn(at, txn)?;
-        } else {
-            if !self.holds(operation, key) {
-                let state = self.state[key].as_ref().map_or("absent", |(value, _)| value);
-                return Err(self.contradiction(
-                    at,
-                    Some(key),
-                    format!("its condition does not hold for {state}"),
-                ));
-            }
-            self.not_before(at, operation.call_ns)?;
-            match &operation.kind {
-                Kind::Put { value, .. } => self.change(at, &[(key, Some(Text::clone(value)))])?,
-                _ if self.state[key].is_none() => {
-                    return Err(self.contradiction(at, Some(key), "there was nothing to delete".to_owned()));
-                }
-                _ => self.change(at, &[(key, None)])?,
-            }
+        match &operation.kind {
+            Kind::Clear { deleted } => self.write_clear(at, *deleted)?,
+            Kind::Txn(txn) => self.write_txn(at, txn)?,
+            _ => self.write_key(at)?,
         }
         self.order.push(at);
+
         for &seen in &self.plan.seen_keys[self.position] {
             self.check_observers(seen)?;
         }
         Ok(())
+    }
+
+    /// Deletes all keys. `deleted` is their number according to the response.
+    fn write_clear(&mut self, at: usize, deleted: Option<u64>) -> Result<(), Contradiction> {
+        let operation = self.plan.operation(at);
+        if operation.outcome == Outcome::Ok && deleted.is_some_and(|reported| reported != self.present) {
+            return Err(self.wrong_count(at));
+        }
+        self.not_before(at, operation.call_ns)?;
+
+        let present = (0..self.state.len()).filter(|key| self.state[*key].is_some());
+        let changes: Vec<_> = present.map(|key| (key, None)).collect();
+        self.change(at, &changes)
+    }
+
+    /// Applies a put or a deletion of one key.
+    fn write_key(&mut self, at: usize) -> Result<(), Contradiction> {
+        let operation = self.plan.operation(at);
+        let key = self.plan.key_of[at];
+        if !self.holds(operation, key) {
+            let state = self.state[key].as_ref().map_or("absent", |(value, _)| value);
+            return Err(self.contradiction(
+                at,
+                Some(key),
+                format!("its condition does not hold for {state}"),
+            ));
+        }
+        self.not_before(at, operation.call_ns)?;
+
+        match &operation.kind {
+            Kind::Put { value, .. } => self.change(at, &[(key, Some(Text::clone(value)))]),
+            _ if self.state[key].is_none() => {
+                Err(self.contradiction(at, Some(key), "there was nothing to delete".to_owned()))
+            }
+            _ => self.change(at, &[(key, None)]),
+        }
+    }
+
+    /// Creates the contradiction for a clear that reported another number of keys than there were.
+    fn wrong_count(&self, at: usize) -> Contradiction {
+        self.contradiction(at, None, format!("there were {} keys to clear", self.present))
     }
 
     /// Applies a write's changes to several keys of the replayed state atomically. The time at which the
@@ -313,22 +355,27 @@ impl<'a> Walk<'a> {
                 self.settle_absent(at, *key)?;
             }
         }
+
         for (key, value) in changes {
             self.set(*key, value.clone())?;
         }
         Ok(())
     }
 
+    /// Sets or deletes one key, and records that in the undo log.
     fn set(&mut self, key: usize, value: Option<Text>) -> Result<(), Contradiction> {
         let plan = self.plan;
-        if let (Some(_), None) = (&self.state[key], &value)
+
+        // A deferred read that returned before this deletion can no longer find the key absent.
+        if self.state[key].is_some()
+            && value.is_none()
             && let Some(late) =
                 self.left_absent(key).find(|&other| plan.operation(other).return_ns < Some(self.now_ns))
         {
             return Err(self.not_absent(key, late));
         }
-        let (was, is) = (self.state[key].is_some(), value.is_some());
-        self.present = self.present + u64::from(is) - u64::from(was);
+
+        self.present = self.present + u64::from(value.is_some()) - u64::from(self.state[key].is_some());
         self.changed.push((self.position, key, value.clone()));
         let before = std::mem::replace(&mut self.state[key], value.map(|value| (value, self.position)));
         self.undo.push(Undo::Key(key, before, self.since_ns[key]));
@@ -362,24 +409,16 @@ impl<'a> Walk<'a> {
     /// deletion. Runs before the key is created.
     fn settle_absent(&mut self, creator: usize, key: usize) -> Result<(), Contradiction> {
         let plan = self.plan;
+        self.settle_called(key);
+
+        // A read that was called later either waits for the key's next deletion, or delays the key's
+        // creation.
         let mut push_ns = self.now_ns;
-        let mut settled = self.settled[key];
-        let absent = &plan.absent[key];
-        while let Some(&at) = absent.get(settled)
-            && (plan.operation(at).call_ns <= self.now_ns || self.early.contains(&at))
-        {
-            if !self.early.contains(&at) {
-                self.order.push(at);
-            }
-            settled += 1;
-        }
-        if settled != self.settled[key] {
-            self.undo.push(Undo::Settled(key, self.settled[key]));
-            self.settled[key] = settled;
-        }
-        for &at in &absent[settled..] {
+        let settled = self.settled[key];
+        for &at in &plan.absent[key][settled..] {
             let operation = plan.operation(at);
-            let (call_ns, return_ns) = (operation.call_ns, operation.return_ns.unwrap_or(u64::MAX));
+            let call_ns = operation.call_ns;
+            let return_ns = operation.return_ns.unwrap_or(u64::MAX);
             if call_ns > plan.due_ns[self.position] && plan.may_be_deleted(key, self.position, return_ns) {
                 // This read belongs after the revision being replayed, and so do all reads that were called
                 // later.
@@ -388,12 +427,14 @@ impl<'a> Walk<'a> {
             if self.early.contains(&at) {
                 continue;
             }
+
             let forced = self.forced.contains(&(at, self.position));
             if !forced && plan.may_be_deleted(key, self.position, return_ns) {
                 let before = self.deferred_at.insert(at, self.position);
                 self.undo.push(Undo::Deferred(at, before));
                 continue;
             }
+
             self.early.insert(at);
             self.undo.push(Undo::Early(at));
             self.order.push(at);
@@ -406,9 +447,31 @@ impl<'a> Walk<'a> {
                 return Err(self.contradiction(at, Some(key), why));
             }
         }
+
         self.not_before(creator, push_ns)
     }
 
+    /// Places in the replay order the reads that found the key absent and were called by the current time.
+    /// They delay nothing.
+    fn settle_called(&mut self, key: usize) {
+        let plan = self.plan;
+        let mut settled = self.settled[key];
+        while let Some(&at) = plan.absent[key].get(settled)
+            && (plan.operation(at).call_ns <= self.now_ns || self.early.contains(&at))
+        {
+            if !self.early.contains(&at) {
+                self.order.push(at);
+            }
+            settled += 1;
+        }
+
+        if settled != self.settled[key] {
+            self.undo.push(Undo::Settled(key, self.settled[key]));
+            self.settled[key] = settled;
+        }
+    }
+
+    /// Creates the contradiction for a read that found no moment at which its key was absent.
     fn not_absent(&self, key: usize, at: usize) -> Contradiction {
         let why = "the key was never absent during the operation".to_owned();
         Contradiction { waited: Some(at), ..self.contradiction(at, Some(key), why) }
@@ -421,19 +484,21 @@ impl<'a> Walk<'a> {
         self.in_time(at)
     }
 
+    /// Checks that the operation had not returned before the replay's current time.
     fn in_time(&self, at: usize) -> Result<(), Contradiction> {
-        let Some(returned) =
-            self.plan.operation(at).return_ns.filter(|_| self.plan.operation(at).is_decided())
-        else {
+        let operation = self.plan.operation(at);
+        let Some(returned) = operation.return_ns.filter(|_| operation.is_decided()) else {
             return Ok(());
         };
         if self.now_ns <= returned {
             return Ok(());
         }
+
         let why = format!(
             "it returned at {returned} ns, but must come after an operation that was called at {} ns or later",
             self.now_ns
         );
+        // If an acknowledged write forces this order, no other choice of unknown-outcome writes can help.
         let certain = self.plan.known_ns[self.position] > returned;
         Err(Contradiction { certain, ..self.contradiction(at, None, why) })
     }
@@ -449,11 +514,15 @@ impl<'a> Walk<'a> {
     /// have created.
     pub(super) fn unexplained_revision(&self) -> Contradiction {
         let plan = self.plan;
+
+        // Blame an operation that saw the revision, or else the next acknowledged write, or else the last
+        // replayed operation.
         let seen = plan.seen_keys[self.position].first();
         let witness = seen.and_then(|key| plan.observers.get(&(*key, self.position)));
         let after = plan.writes[self.position..].iter().flatten().next().copied();
         let culprit = witness.and_then(|observers| observers.operations.first().copied()).or(after);
         let culprit = culprit.or_else(|| self.order.last().copied()).unwrap_or_default();
+
         let why = format!(
             "no write with unknown outcome can have created revision {}",
             plan.revision(self.position)
@@ -510,7 +579,8 @@ impl<'a> Walk<'a> {
         self.order.truncate(mark.order);
         self.choices.truncate(mark.choices);
         self.marks.truncate(self.marks.partition_point(|other| other.position < mark.position));
-        (self.position, self.now_ns) = (mark.position, mark.now_ns);
+        self.position = mark.position;
+        self.now_ns = mark.now_ns;
     }
 
     /// Records that an unknown-outcome write has been assigned to a revision.
@@ -524,8 +594,8 @@ impl<'a> Walk<'a> {
         while self.undo.len() > undo_len {
             match self.undo.pop() {
                 Some(Undo::Key(key, before, since_ns)) => {
-                    let (was, is) = (before.is_some(), self.state[key].is_some());
-                    self.present = self.present + u64::from(was) - u64::from(is);
+                    self.present =
+                        self.present + u64::from(before.is_some()) - u64::from(self.state[key].is_some());
                     self.state[key] = before;
                     self.changed.pop();
                     self.since_ns[key] = since_ns;
