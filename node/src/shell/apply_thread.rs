@@ -84,30 +84,37 @@ impl ApplyLane {
         &self,
         committed: &mut VecDeque<Committed<Live>>,
     ) -> Result<Option<Outcome<Live>>, String> {
-        let Some(mut writer) = self.sender.pass(&self.writer) else { return Ok(None) };
+        let Some(mut writer) = self.sender.try_bypass(&self.writer) else { return Ok(None) };
+
         let started = Instant::now();
-        let outcome = writer.store.apply_in_memory(committed).map_err(|error| error.to_string())?;
-        Ok(outcome.map(|mut outcome| {
-            writer.publish(started, &mut outcome);
-            outcome
-        }))
+        let mut outcome = writer.store.apply_in_memory(committed).map_err(|error| error.to_string())?;
+        if let Some(outcome) = &mut outcome {
+            writer.publish(started, outcome);
+        }
+        Ok(outcome)
     }
 
     /// Runs the apply thread's loop until it receives [`Work::Halt`].
     pub(super) fn run(&self, work: &QueueReceiver<Work>) -> Result<(), String> {
-        let (mut queue, mut rooms) = (ApplyQueue::default(), Vec::new());
+        let mut queue = ApplyQueue::default();
+        let mut permits = Vec::new();
+
         loop {
             let Ok(first) = work.recv() else { return Ok(()) };
             let mut writer = self.writer.lock();
-            let (mut halts, mut done) = (false, 0);
+
+            // Move all waiting work to the job queue first, which lets urgent jobs overtake the others.
+            let mut is_halting = false;
+            let mut done = 0;
             for work in std::iter::once(first).chain(work.try_iter()) {
                 match work {
                     Work::Job(job) => queue.push(job),
-                    Work::Received(job, room) => {
+                    Work::Received(job, permit) => {
                         queue.push(job);
-                        rooms.push(room);
+                        permits.push(permit);
                     }
                     Work::BeginBackup(response) => {
+                        // The request counts as one job: it is either done at once, or continues as a flush.
                         let Writer { backups, store, .. } = &mut *writer;
                         backups.add(store.store(), response);
                         backups.begin_durable(store.store());
@@ -118,22 +125,28 @@ impl ApplyLane {
                         }
                     }
                     Work::Halt => {
-                        halts = true;
+                        is_halting = true;
                         break;
                     }
                 }
             }
+
+            // Jobs that must wait for a flush stay queued, and keep the fast path closed.
             while let Some(job) = queue.next(writer.store.store()) {
                 writer.carry_out(job)?;
                 done += 1;
             }
             drop(writer);
+
+            // Any queued job could be a snapshot chunk, whose permit must be held until it is stored.
             if queue.is_empty() {
-                rooms.clear();
+                permits.clear();
             }
             work.done(done);
-            if halts {
-                return Ok(()); // the apply thread can exit safely: entries that were not applied are still in the log
+
+            // Exiting is safe, because the entries that were not applied are still in the log.
+            if is_halting {
+                return Ok(());
             }
         }
     }
@@ -156,29 +169,29 @@ pub(super) struct Writer {
 }
 
 impl Writer {
+    /// Runs a job and the jobs that follow from it, and reports their outcomes.
     fn carry_out(&mut self, job: ApplyJob<Live>) -> Result<(), String> {
         let mut next = Some(job);
         while let Some(job) = next.take() {
-            let (started, streams) = (Instant::now(), &self.streams);
+            let started = Instant::now();
             let ends_flush = matches!(job, ApplyJob::Flushed(_));
             let releases_memory = matches!(job, ApplyJob::ReleaseMemory);
+
+            let streams = &self.streams;
             let outcome = self.store.carry_out(job, |store, to| streams.begin(to, || store.begin_snapshot()));
             let mut outcome = outcome.map_err(|error| error.to_string())?;
             if releases_memory {
                 balsa_sys::release_memory();
             }
-            outcome.responses.drain(..).for_each(|(ticket, response)| ticket.send(response));
-            let mut by_peer: BTreeMap<NodeId, Vec<PeerMessage>> = BTreeMap::new();
-            for (to, reply) in outcome.messages.drain(..) {
-                by_peer.entry(to).or_default().push(reply);
-            }
-            // If the reply to a forwarded request is lost, the forwarding peer fails the request when it
-            // times out or the connection breaks.
-            send_all(&self.hub, by_peer);
+
+            self.respond(&mut outcome);
             self.publish(started, &mut outcome);
             if let Some(event) = outcome.event {
-                let _ = self.events.send(event); // sending to the engine fails only during shutdown
+                // Sending to the engine fails only during shutdown.
+                let _ = self.events.send(event);
             }
+
+            // Respond to the peer that is sending a snapshot.
             if let Some((to, response)) = outcome.receipt {
                 self.hub.offer_bulk(to, SnapshotFrame::Response(response).encode());
                 if let Some(reason) = outcome.rejected {
@@ -186,12 +199,28 @@ impl Writer {
                 }
             }
             self.metrics.snapshot_received_bytes.inc_by(outcome.taken_bytes as u64);
+
             // A backup that is still waiting needs entries that the finished flush did not include, so flush
             // again.
-            let flushes_again = (ends_flush && self.backups.are_waiting()).then_some(ApplyJob::FlushAll);
-            next = flushes_again.or(outcome.next);
+            let flushes_again = ends_flush && self.backups.are_waiting();
+            next = if flushes_again { Some(ApplyJob::FlushAll) } else { outcome.next };
         }
         Ok(())
+    }
+
+    /// Sends the responses in `outcome` to this node's clients, and to the peers that forwarded writes.
+    fn respond(&self, outcome: &mut Outcome<Live>) {
+        for (ticket, response) in outcome.responses.drain(..) {
+            ticket.send(response);
+        }
+
+        // If the reply to a forwarded request is lost, the forwarding peer fails the request when it times
+        // out or the connection breaks.
+        let mut by_peer: BTreeMap<NodeId, Vec<PeerMessage>> = BTreeMap::new();
+        for (to, reply) in outcome.messages.drain(..) {
+            by_peer.entry(to).or_default().push(reply);
+        }
+        send_all(&self.hub, by_peer);
     }
 
     /// Wakes the tasks that wait for the store if `outcome` published a new state, starts a flush if one is
@@ -214,6 +243,7 @@ impl Writer {
             // Wake watchers and lock waiters, so that they move to another node.
             self.published.replaced();
         }
+
         if let Some(job) = outcome.flush.take() {
             // Sending to the flush thread fails only during shutdown.
             let _ = self.flushes.send((job, (self.begin_flush)()));
@@ -221,6 +251,7 @@ impl Writer {
         if let Some(overlay) = self.store.take_retired() {
             self.free(overlay);
         }
+
         self.backups.begin_durable(self.store.store());
         self.publish_stats();
     }
@@ -228,8 +259,9 @@ impl Writer {
     /// Drops a flushed overlay on another thread, because that takes milliseconds.
     fn free(&mut self, overlay: impl Send + 'static) {
         // In a burst of large values, the next overlay needs the same pages at once.
-        let is_burst = self.last_freed.is_some_and(|at| at.elapsed() < BURST_INTERVAL);
-        self.last_freed = Some(Instant::now());
+        let now = Instant::now();
+        let is_burst = is_burst(self.last_freed, now);
+        self.last_freed = Some(now);
 
         // If no thread can be started, the overlay is dropped here.
         let _ = std::thread::Builder::new().name("balsa-free".into()).spawn(move || {
@@ -245,6 +277,8 @@ impl Writer {
         let store = self.store.store();
         gauges::set_store(&self.metrics, &store.position(), &store.stats());
         gauges::set_digests(&self.metrics, self.store.stage().digests());
+
+        // The gauge still has the previous state, so a change to undamaged is a completed repair.
         let is_damaged = store.damage().is_some();
         if !is_damaged && self.metrics.store_damaged.get() != 0 {
             self.metrics.store_repairs.inc();
@@ -252,4 +286,10 @@ impl Writer {
         self.metrics.store_damaged.set(i64::from(is_damaged));
         self.metrics.snapshots_in.set(i64::from(self.store.is_receiving()));
     }
+}
+
+/// Returns whether an overlay that is freed at `now` belongs to a burst of flushes, given when the previous
+/// one was freed.
+fn is_burst(last_freed: Option<Instant>, now: Instant) -> bool {
+    last_freed.is_some_and(|at| now.duration_since(at) < BURST_INTERVAL)
 }

@@ -37,7 +37,8 @@ impl ClientThreads {
         let turn = AtomicUsize::new(0);
         move |task| {
             let next = || &threads[turn.fetch_add(1, Ordering::Relaxed) % threads.len()];
-            threads.iter().find(|thread| thread.is_current()).unwrap_or_else(next).spawn(task);
+            let current = threads.iter().find(|thread| thread.is_current());
+            current.unwrap_or_else(next).spawn(task);
         }
     }
 }

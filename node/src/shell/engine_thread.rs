@@ -20,10 +20,11 @@ use crate::metrics::{Metrics, WriteStage};
 use arc_swap::ArcSwap;
 use balsa_engine::apply_jobs::{ApplyJob, RENEWAL_INTERVAL_MS, SWEEP_INTERVAL_MS, StoreWriter};
 use balsa_engine::boot::Booted;
-use balsa_engine::evidence::Mark;
+use balsa_engine::evidence::{Mark, MarkFile};
 use balsa_engine::flush_stage::FlushStage;
+use balsa_engine::log_stage::LogStage;
 use balsa_engine::message::PeerMessage;
-use balsa_engine::snapshot_frame::{Response, SnapshotFrame};
+use balsa_engine::snapshot_frame::{Offer, Response, SnapshotFrame};
 use balsa_engine::status::Status;
 use balsa_engine::{Committed, Effect, Engine, EngineConfig, Event, LogJob, OfferDecision, Origin};
 use balsa_peer::PeerHub;
@@ -31,6 +32,7 @@ use balsa_raft::{Index, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc as thread_mpsc};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -96,7 +98,7 @@ pub struct Running {
     /// Resolves once the leadership handover during shutdown has finished.
     pub handed_over: oneshot::Receiver<()>,
     engine_ended: oneshot::Receiver<()>,
-    threads: Vec<std::thread::JoinHandle<()>>,
+    threads: Vec<JoinHandle<()>>,
 }
 
 impl Running {
@@ -116,9 +118,8 @@ pub fn start(
     wiring: Wiring,
     event_loop: &mut EventLoop,
 ) -> std::io::Result<Running> {
-    let (flush_jobs, flush_queue) = thread_mpsc::channel();
-    let (events, told) = mpsc::unbounded_channel();
-    let (handed_over_sender, handed_over) = oneshot::channel();
+    // The other threads and the snapshot transfers report to the engine through this queue.
+    let (events, event_queue) = mpsc::unbounded_channel();
     let context = StreamContext {
         hub: wiring.hub.clone(),
         events: events.clone(),
@@ -126,9 +127,8 @@ pub fn start(
         runtime: wiring.runtime.clone(),
     };
     let streams = Streams::new(wiring.snapshots, context);
-    let fatal = wiring.fatal.clone();
-    let mut threads = Vec::new();
 
+    // Create the engine, and tell it what booting has found.
     let Booted { raft, log, apply, clock, mark, mark_file, store_ahead, .. } = booted;
     let mut engine = Engine::<Live>::new(config, raft, clock, apply.store().leader_hints(), mark);
     if let Some(index) = store_ahead {
@@ -142,18 +142,84 @@ pub fn start(
         engine.handle(0, event);
     }
 
+    let mut threads = Vec::new();
     let flush_stage = FlushStage::new(log.store_full_flag());
+    let log_lane = spawn_log_thread(log, &events, &wiring, &mut threads)?;
+    let marks = spawn_mark_thread(mark_file, &wiring, &mut threads)?;
+    let apply_lane = spawn_store_threads(store, flush_stage, &streams, &events, &wiring, &mut threads)?;
+
+    let apply_queue = apply_lane.sender().clone();
+    let (handed_over_sender, handed_over) = oneshot::channel();
+    let driver = Driver {
+        engine,
+        wiring,
+        log_lane,
+        marks,
+        has_single_input: false,
+        apply_lane,
+        streams,
+        handed_over: Some(handed_over_sender),
+        outgoing: BTreeMap::new(),
+        proposed: VecDeque::new(),
+        next_sweep_ms: 0,
+        next_renewal_ms: 0,
+        published_fresh_ms: 0,
+    };
+
+    let driven = async move {
+        let outcome = driver.run(event_queue).await;
+        // The apply thread holds a sender of its own queue, so it exits only on an explicit `Halt`.
+        apply_queue.send(Work::Halt);
+        outcome
+    };
+    let engine_ended = event_loop
+        .drive(Box::pin(driven))
+        .ok_or_else(|| std::io::Error::other("the event loop already has an engine, or has exited"))?;
+    Ok(Running { handed_over, engine_ended, threads })
+}
+
+/// Spawns the log thread, adds it to `threads`, and returns the lane that leads to it.
+fn spawn_log_thread(
+    log: LogStage,
+    events: &mpsc::UnboundedSender<Event<Live>>,
+    wiring: &Wiring,
+    threads: &mut Vec<JoinHandle<()>>,
+) -> std::io::Result<LogLane> {
     let writer = log_thread::Writer::new(log, wiring.metrics.clone());
-    let (log_lane, persisting) = LogLane::new(writer);
-    let (log_events, log_fatal) = (events.clone(), fatal.clone());
-    threads.push(spawn("balsa-log", fatal.clone(), move || persisting.run(&log_events, &log_fatal))?);
+    let (lane, thread) = LogLane::new(writer);
+
+    let events = events.clone();
+    let fatal = wiring.fatal.clone();
+    threads.push(spawn("balsa-log", wiring.fatal.clone(), move || thread.run(&events, &fatal))?);
+    Ok(lane)
+}
+
+/// Spawns the thread that writes the log's mark, adds it to `threads`, and returns the sender of new marks.
+fn spawn_mark_thread(
+    file: MarkFile,
+    wiring: &Wiring,
+    threads: &mut Vec<JoinHandle<()>>,
+) -> std::io::Result<watch::Sender<Mark>> {
     let (marks, newest_mark) = watch::channel(Mark::default());
     let runtime = wiring.runtime.clone();
-    threads.push(spawn("balsa-mark", fatal.clone(), move || {
-        mark_thread::run(mark_file, newest_mark, &runtime);
+    threads.push(spawn("balsa-mark", wiring.fatal.clone(), move || {
+        mark_thread::run(file, newest_mark, &runtime);
         Ok(())
     })?);
-    let (apply_lane, apply_queue) = ApplyLane::new(Writer {
+    Ok(marks)
+}
+
+/// Spawns the flush and apply threads, adds them to `threads`, and returns the lane that leads to the store.
+fn spawn_store_threads(
+    store: StoreWriter,
+    flush_stage: FlushStage,
+    streams: &Streams,
+    events: &mpsc::UnboundedSender<Event<Live>>,
+    wiring: &Wiring,
+    threads: &mut Vec<JoinHandle<()>>,
+) -> std::io::Result<ApplyLane> {
+    let (flush_jobs, flush_queue) = thread_mpsc::channel();
+    let (lane, apply_queue) = ApplyLane::new(Writer {
         store,
         flushes: flush_jobs,
         begin_flush: wiring.flushes.clone(),
@@ -165,41 +231,22 @@ pub fn start(
         backups: WaitingBackups::default(),
         last_freed: None,
     });
+
     // Give the flush thread only the apply queue, not the whole `ApplyLane`. The lane's writer owns the
     // sender of the flush queue, so holding the lane would keep the flush thread from ever exiting.
-    let (done, metrics) = (apply_lane.sender().clone(), wiring.metrics.clone());
-    threads.push(spawn("balsa-flush", fatal.clone(), move || {
+    let done = lane.sender().clone();
+    let metrics = wiring.metrics.clone();
+    threads.push(spawn("balsa-flush", wiring.fatal.clone(), move || {
         balsa_sys::lower_thread_priority();
         flush_thread::run(&flush_queue, &done, flush_stage, &metrics)
     })?);
-    let applying = apply_lane.clone();
-    threads.push(spawn("balsa-apply", fatal, move || applying.run(&apply_queue))?);
 
-    let halting = apply_lane.sender().clone();
-    let driver = Driver {
-        engine,
-        wiring,
-        log_lane,
-        marks,
-        lone: false,
-        apply_lane,
-        streams,
-        handed_over: Some(handed_over_sender),
-        outgoing: BTreeMap::new(),
-        proposed: VecDeque::new(),
-    };
-    let driven = async move {
-        let outcome = driver.run(told).await;
-        // The apply thread holds a sender of its own queue, so it exits only on an explicit `Halt`.
-        halting.send(Work::Halt);
-        outcome
-    };
-    let engine_ended = event_loop
-        .drive(Box::pin(driven))
-        .ok_or_else(|| std::io::Error::other("the event loop already has an engine, or has exited"))?;
-    Ok(Running { handed_over, engine_ended, threads })
+    let applying = lane.clone();
+    threads.push(spawn("balsa-apply", wiring.fatal.clone(), move || applying.run(&apply_queue))?);
+    Ok(lane)
 }
 
+/// The engine, with everything that is needed to perform its effects.
 struct Driver {
     engine: Engine<Live>,
     wiring: Wiring,
@@ -207,41 +254,56 @@ struct Driver {
     marks: watch::Sender<Mark>,
     /// Whether the current iteration of the engine's loop has exactly one input, in which case a follower may
     /// write the log on the engine thread.
-    lone: bool,
+    has_single_input: bool,
     apply_lane: ApplyLane,
     streams: Streams,
     handed_over: Option<oneshot::Sender<()>>,
+    /// The messages of the current turn, which are sent together at its end.
     outgoing: BTreeMap<NodeId, Vec<PeerMessage>>,
     /// The last index and the append time of each uncommitted batch, for the commit latency metric. The limit
     /// on uncommitted bytes bounds this queue.
     proposed: VecDeque<(Index, Instant)>,
+    /// The time from which the next [`ApplyJob::Sweep`] is due, on the engine's clock.
+    next_sweep_ms: u64,
+    /// The time from which the next [`ApplyJob::RenewView`] is due, on the engine's clock.
+    next_renewal_ms: u64,
+    /// The last value that was passed to [`Wiring::fresh`].
+    published_fresh_ms: u64,
 }
 
 impl Driver {
-    async fn run(mut self, mut told: mpsc::UnboundedReceiver<Event<Live>>) -> Result<(), String> {
+    /// Runs the engine until it receives [`Arrival::Halt`] or fails.
+    async fn run(mut self, mut event_queue: mpsc::UnboundedReceiver<Event<Live>>) -> Result<(), String> {
         let mut ticker = Ticker::new(self.wiring.epoch, self.tick_ms(), self.now_ms());
-        let (mut sweeps_ms, mut renews_ms, mut fresh_ms) = (0, 0, 0);
-        let (mut arrivals, mut requests, mut events) = (Vec::new(), Vec::new(), Vec::new());
+        let mut arrivals = Vec::new();
+        let mut requests = Vec::new();
+        let mut events = Vec::new();
+
         loop {
             tokio::select! {
                 biased;
-                _ = told.recv_many(&mut events, BATCH) => {}
+                _ = event_queue.recv_many(&mut events, BATCH) => {}
                 _ = self.wiring.inputs.recv_many(&mut arrivals, BATCH) => {}
                 _ = self.wiring.requests.recv_many(&mut requests, BATCH) => {}
                 () = ticker.wait() => {}
             }
+
             // Batch all ready inputs into one iteration of the engine's loop, so that they share one log
             // write (group commit) and one send to each peer.
-            take_more(&mut told, &mut events);
+            take_more(&mut event_queue, &mut events);
             take_more_bounded(&mut self.wiring.inputs, &mut arrivals);
             take_more_bounded(&mut self.wiring.requests, &mut requests);
-            self.lone = events.len() + arrivals.len() + requests.len() == 1;
+            self.has_single_input = events.len() + arrivals.len() + requests.len() == 1;
+
+            // Catch up on the ticks that the engine slept through, at which nothing was due.
             let now = self.now_ms();
             self.engine.set_wall_clock(crate::recent::now_ms());
             let ticks = ticker.take(now);
             for _ in 0..ticks.quiet {
                 self.engine.handle(now, Event::Tick);
             }
+
+            // Handle the other threads' events, then the peers' messages, then the clients' requests.
             for event in events.drain(..) {
                 self.engine.handle(now, event);
             }
@@ -250,37 +312,55 @@ impl Driver {
                     self.engine.request_mark();
                     return self.turn();
                 }
-                self.take(now, arrival)?;
+                self.handle_arrival(now, arrival)?;
             }
+
+            // The tick that is due comes last, so that a waiting heartbeat can prevent an election timeout.
             if ticks.is_due {
                 self.engine.handle(now, Event::Tick);
             }
             if ticks.is_due || ticks.quiet > 0 {
-                self.log_lane.tick();
-                if now >= sweeps_ms {
-                    sweeps_ms = now + SWEEP_INTERVAL_MS;
-                    self.apply_lane.send(ApplyJob::Sweep);
-                }
-                if now >= renews_ms {
-                    renews_ms = now + RENEWAL_INTERVAL_MS;
-                    self.apply_lane.send(ApplyJob::RenewView);
-                }
+                self.schedule_maintenance(now);
             }
+
             self.turn()?;
             ticker.plan(self.engine.ticks_until_due(self.tick_ms()));
-            self.wiring.turned_ms.store(now, Ordering::Relaxed);
-            if fresh_ms != self.engine.fresh_ms() {
-                fresh_ms = self.engine.fresh_ms();
-                (self.wiring.fresh)(fresh_ms);
-            }
-            if let Some(status) = self.engine.take_status() {
-                gauges::set_engine(&self.wiring.metrics, &status);
-                self.wiring.status.store(Arc::new(status));
-            }
-            // A write that is forwarded over a closed stream would have an unknown outcome.
+            self.publish_state(now);
+
+            // After a long turn, let the transport notice any streams that peers have closed. A write that is
+            // forwarded over a closed stream would have an unknown outcome.
             if self.now_ms() >= now + BLOCKED_MS {
                 tokio::time::sleep(TRANSPORT_PAUSE).await;
             }
+        }
+    }
+
+    /// Queues the periodic jobs of the log and the store that are due at `now`.
+    fn schedule_maintenance(&mut self, now: u64) {
+        self.log_lane.tick();
+        if now >= self.next_sweep_ms {
+            self.next_sweep_ms = now + SWEEP_INTERVAL_MS;
+            self.apply_lane.send(ApplyJob::Sweep);
+        }
+        if now >= self.next_renewal_ms {
+            self.next_renewal_ms = now + RENEWAL_INTERVAL_MS;
+            self.apply_lane.send(ApplyJob::RenewView);
+        }
+    }
+
+    /// Publishes the engine's liveness, freshness and status to the rest of the node.
+    fn publish_state(&mut self, now: u64) {
+        self.wiring.turned_ms.store(now, Ordering::Relaxed);
+
+        let fresh_ms = self.engine.fresh_ms();
+        if fresh_ms != self.published_fresh_ms {
+            self.published_fresh_ms = fresh_ms;
+            (self.wiring.fresh)(fresh_ms);
+        }
+
+        if let Some(status) = self.engine.take_status() {
+            gauges::set_engine(&self.wiring.metrics, &status);
+            self.wiring.status.store(Arc::new(status));
         }
     }
 
@@ -292,7 +372,8 @@ impl Driver {
         ms(self.wiring.tick)
     }
 
-    fn take(&mut self, now: u64, arrival: Arrival) -> Result<(), String> {
+    /// Passes an input to the engine, or to the thread that it is meant for.
+    fn handle_arrival(&mut self, now: u64, arrival: Arrival) -> Result<(), String> {
         match arrival {
             Arrival::Event(event) => {
                 if let Event::Write { ticket, .. } = &event {
@@ -305,23 +386,24 @@ impl Driver {
                     self.engine.handle(now, Event::Message { from, message });
                 }
             }
-            Arrival::Bulk(from, frames, room) => {
+            Arrival::Bulk(from, frames, permit) => {
                 for frame in frames {
-                    self.take_snapshot_frame(now, from, frame, &room)?;
+                    self.handle_snapshot_frame(now, from, frame, &permit)?;
                 }
             }
             Arrival::Backup(response) => self.apply_lane.sender().send(Work::BeginBackup(response)),
+            // `run` handles this itself.
             Arrival::Halt => {}
         }
         Ok(())
     }
 
-    fn take_snapshot_frame(
+    fn handle_snapshot_frame(
         &mut self,
         now: u64,
         from: NodeId,
         frame: SnapshotFrame,
-        room: &BufferPermit,
+        permit: &BufferPermit,
     ) -> Result<(), String> {
         match frame {
             SnapshotFrame::Ask { term, offer } => {
@@ -332,7 +414,7 @@ impl Driver {
             }
             SnapshotFrame::Chunk { id, sequence, data } => {
                 let chunk = ApplyJob::SnapshotChunk { from, id, sequence, data };
-                self.apply_lane.sender().send(Work::Received(chunk, room.clone()));
+                self.apply_lane.sender().send(Work::Received(chunk, permit.clone()));
             }
             SnapshotFrame::Response(response) => self.streams.respond(from, response),
         }
@@ -341,6 +423,7 @@ impl Driver {
 
     /// Finishes a batch of events, and performs the engine's effects until it produces no more.
     fn turn(&mut self) -> Result<(), String> {
+        // An effect that takes a fast path completes at once, and its event can cause further effects.
         loop {
             let effects = self.engine.finish();
             if effects.is_empty() {
@@ -350,6 +433,8 @@ impl Driver {
                 self.carry_out(effect)?;
             }
         }
+
+        // The log thread is woken last, so that it cannot preempt this thread before the messages have left.
         if self.outgoing.is_empty() {
             self.log_lane.wake();
         } else {
@@ -362,34 +447,25 @@ impl Driver {
     fn carry_out(&mut self, effect: Effect<Live>) -> Result<(), String> {
         match effect {
             Effect::Send { to, message } => self.outgoing.entry(to).or_default().push(message),
-            Effect::Log(job) => {
-                if let (true, LogJob::Persist { entries, .. }) = (self.engine.raft().is_leader(), &job)
-                    && let Some(last) = entries.last()
-                {
-                    self.proposed.push_back((last.index, Instant::now()));
-                }
-                if self.lone && !self.engine.raft().is_leader() {
-                    if let Some(token) = self.log_lane.try_persist(job)? {
-                        self.engine.handle(self.now_ms(), Event::Persisted(token));
-                    }
-                } else {
-                    self.log_lane.send(job);
-                }
-            }
+            Effect::Log(job) => self.run_log_job(job)?,
             Effect::Apply(committed) => self.apply(committed)?,
+
+            // Sending a reply fails if the client has disconnected.
             Effect::ReplyWrite(ticket, response) => ticket.send(response),
             Effect::ReplyRead(ticket, response) => {
-                let _ = ticket.send(response); // sending the reply fails if the client has disconnected
+                let _ = ticket.send(response);
             }
             Effect::ReplyAdmin(ticket, response) => {
                 let _ = ticket.send(response);
             }
+
             Effect::SetPeers(peers) => self.wiring.hub.set_peers(peers),
             Effect::SetRemoved(nodes) => self.wiring.hub.set_removed(nodes),
             Effect::Removed { returned } => {
                 self.depart(if returned { Departure::Returned } else { Departure::Removed })
             }
             Effect::Diverged => self.depart(Departure::Diverged),
+
             Effect::WriteMark(mark) => drop(self.marks.send_replace(mark)),
             Effect::Flush => self.apply_lane.send(ApplyJob::FlushAll),
             Effect::ReleaseMemory => {
@@ -398,21 +474,12 @@ impl Driver {
                 self.apply_lane.send(ApplyJob::ReleaseMemory);
             }
             Effect::Recheck(replay) => self.apply_lane.send(ApplyJob::Recheck(replay)),
+
             Effect::BeginSnapshot { to } => self.apply_lane.send(ApplyJob::BeginSnapshot { to }),
             Effect::StreamSnapshot { to, term, meta } => self.streams.start(to, term, meta),
-            Effect::DropSnapshot { to } => self.streams.drop_one(to),
-            Effect::ReplyOffer { from, offer, decision } => {
-                let id = offer.id;
-                let response = match decision {
-                    OfferDecision::Accept => {
-                        self.apply_lane.send(ApplyJob::ReceiveSnapshot { from, offer });
-                        return Ok(());
-                    }
-                    OfferDecision::Held => Response::Installed { id },
-                    OfferDecision::Reject => Response::Rejected { id },
-                };
-                self.wiring.hub.offer_bulk(from, SnapshotFrame::Response(response).encode());
-            }
+            Effect::DropSnapshot { to } => self.streams.cancel(to),
+            Effect::ReplyOffer { from, offer, decision } => self.reply_to_offer(from, offer, decision),
+
             Effect::HandedOver => {
                 if let Some(handed_over) = self.handed_over.take() {
                     let _ = handed_over.send(());
@@ -420,6 +487,40 @@ impl Driver {
             }
         }
         Ok(())
+    }
+
+    /// Queues a job for the log thread, or persists it on this thread if this is an otherwise idle follower.
+    fn run_log_job(&mut self, job: LogJob) -> Result<(), String> {
+        let is_leader = self.engine.raft().is_leader();
+        if is_leader
+            && let LogJob::Persist { entries, .. } = &job
+            && let Some(last) = entries.last()
+        {
+            self.proposed.push_back((last.index, Instant::now()));
+        }
+
+        // A leader must not wait for its disk, which would delay its heartbeats. A busy follower does better
+        // with group commit.
+        if is_leader || !self.has_single_input {
+            self.log_lane.send(job);
+        } else if let Some(token) = self.log_lane.try_persist(job)? {
+            self.engine.handle(self.now_ms(), Event::Persisted(token));
+        }
+        Ok(())
+    }
+
+    /// Acts on the engine's decision about a snapshot that `from` has offered.
+    fn reply_to_offer(&self, from: NodeId, offer: Offer, decision: OfferDecision) {
+        let response = match decision {
+            // The apply thread responds to an accepted offer, once it has begun to receive the snapshot.
+            OfferDecision::Accept => {
+                self.apply_lane.send(ApplyJob::ReceiveSnapshot { from, offer });
+                return;
+            }
+            OfferDecision::Held => Response::Installed { id: offer.id },
+            OfferDecision::Reject => Response::Rejected { id: offer.id },
+        };
+        self.wiring.hub.offer_bulk(from, SnapshotFrame::Response(response).encode());
     }
 
     /// Reports a departure with the engine's status. In the engine's first turn, the published one has no
@@ -433,9 +534,12 @@ impl Driver {
     /// the apply thread.
     fn apply(&mut self, mut committed: Vec<Committed<Live>>) -> Result<(), String> {
         self.observe_commit(&mut committed);
+
         let mut committed = VecDeque::from(committed);
         if let Some(outcome) = self.apply_lane.try_apply(&mut committed)? {
-            outcome.responses.into_iter().for_each(|(ticket, response)| ticket.send(response));
+            for (ticket, response) in outcome.responses {
+                ticket.send(response);
+            }
             for (to, message) in outcome.messages {
                 self.outgoing.entry(to).or_default().push(message);
             }
@@ -443,6 +547,7 @@ impl Driver {
                 self.engine.handle(self.now_ms(), event);
             }
         }
+
         if !committed.is_empty() {
             self.apply_lane.send(ApplyJob::Apply(committed));
         }
@@ -451,13 +556,16 @@ impl Driver {
 
     /// Records the commit latency of newly committed entries.
     fn observe_commit(&mut self, committed: &mut [Committed<Live>]) {
+        // A former leader's entries may be overwritten, so their times mean nothing.
         if !self.engine.raft().is_leader() {
             self.proposed.clear();
         }
+
         let Some(last) = committed.last().map(|committed| committed.entry.index) else { return };
         while let Some((_, since)) = self.proposed.pop_front_if(|(index, _)| *index <= last) {
             self.wiring.metrics.commit_seconds.observe(since.elapsed().as_secs_f64());
         }
+
         for committed in committed {
             if let Some(Origin::Local(ticket) | Origin::Retried(ticket)) = &mut committed.origin {
                 ticket.finish_stage(WriteStage::Commit);
@@ -475,6 +583,7 @@ impl Driver {
     }
 }
 
+/// Adds the events that are already queued to `into`, up to [`BATCH`] in total.
 fn take_more(queue: &mut mpsc::UnboundedReceiver<Event<Live>>, into: &mut Vec<Event<Live>>) {
     while into.len() < BATCH
         && let Ok(event) = queue.try_recv()
@@ -483,6 +592,7 @@ fn take_more(queue: &mut mpsc::UnboundedReceiver<Event<Live>>, into: &mut Vec<Ev
     }
 }
 
+/// Adds the items that are already in a bounded queue to `into`, up to [`BATCH`] in total.
 fn take_more_bounded<M>(queue: &mut mpsc::Receiver<M>, into: &mut Vec<M>) {
     while into.len() < BATCH
         && let Ok(message) = queue.try_recv()

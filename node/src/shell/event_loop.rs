@@ -20,7 +20,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, ThreadId};
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{LocalSet, spawn_local, unconstrained};
 
@@ -70,60 +70,16 @@ impl EventLoop {
         let runtime =
             Builder::new_current_thread().enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).build()?;
         let handle = runtime.handle().clone();
-        let (client_tasks, mut arriving_tasks) = mpsc::unbounded_channel::<ClientTask>();
-        let (driver, arriving) = oneshot::channel::<Driver>();
+
+        let (client_tasks, arriving_tasks) = mpsc::unbounded_channel::<ClientTask>();
+        let (driver, arriving_driver) = oneshot::channel::<Driver>();
         let (ended, driver_ended) = oneshot::channel();
         let (alive, dropped) = oneshot::channel::<()>();
         let thread = super::spawn(name, fatal.clone(), move || {
-            let clients = LocalSet::new();
-            let (woken, mut woken_elsewhere) = mpsc::unbounded_channel::<Waker>();
-            let slice = Rc::new(TimeSlice::default());
-            // The `LocalSet` polls the root future before each group of client tasks.
-            let renewing = poll_fn(|_| {
-                slice.renew();
-                Poll::Pending
-            });
-            let admitting = async {
-                while let Some(client_task) = arriving_tasks.recv().await {
-                    spawn_local(Rc::clone(&slice).run(FairTurn::new(client_task, woken.clone())));
-                }
-                std::future::pending().await
-            };
-            let waking = async move {
-                while let Some(client_task) = woken_elsewhere.recv().await {
-                    client_task.wake();
-                }
-                std::future::pending().await
-            };
-            let driving = async {
-                tokio::pin!(dropped);
-                let driver = tokio::select! {
-                    Ok(driver) = arriving => driver,
-                    _ = &mut dropped => return,
-                };
-                if let Err(reason) = driver.await {
-                    fatal.report(reason);
-                }
-                drop(ended);
-                let _ = dropped.await; // keep serving the listeners until the `EventLoop` is dropped
-            };
-            clients.block_on(&runtime, async {
-                tokio::select! {
-                    biased;
-                    () = driving => {}
-                    () = renewing => {}
-                    // Forwarding wake-ups needs no tokio budget, because the number of client tasks bounds
-                    // the work.
-                    () = unconstrained(waking) => {}
-                    // Spawning client tasks needs no tokio budget, because the connection limit bounds the
-                    // work.
-                    () = unconstrained(admitting) => {}
-                }
-            });
-            drop(clients);
-            runtime.shutdown_background();
+            run_thread(runtime, arriving_tasks, run_driver(arriving_driver, ended, dropped, fatal));
             Ok(())
         })?;
+
         Ok(EventLoop {
             handle,
             client_tasks: ClientTasks { tasks: client_tasks, thread: thread.thread().id() },
@@ -151,6 +107,72 @@ impl EventLoop {
     }
 }
 
+/// Runs the event loop on the calling thread until `driving` resolves, and then cancels all tasks.
+fn run_thread(
+    runtime: Runtime,
+    mut arriving_tasks: mpsc::UnboundedReceiver<ClientTask>,
+    driving: impl Future<Output = ()>,
+) {
+    let clients = LocalSet::new();
+    let (woken, mut woken_elsewhere) = mpsc::unbounded_channel::<Waker>();
+    let slice = Rc::new(TimeSlice::default());
+
+    // The `LocalSet` polls the root future before each group of client tasks.
+    let renewing = poll_fn(|_| {
+        slice.renew();
+        Poll::Pending
+    });
+
+    // These two futures stay pending when their channels close, so that only `driving` ends the loop.
+    let admitting = async {
+        while let Some(client_task) = arriving_tasks.recv().await {
+            spawn_local(Rc::clone(&slice).run(FairTurn::new(client_task, woken.clone())));
+        }
+        std::future::pending().await
+    };
+    let waking = async move {
+        while let Some(waker) = woken_elsewhere.recv().await {
+            waker.wake();
+        }
+        std::future::pending().await
+    };
+
+    clients.block_on(&runtime, async {
+        tokio::select! {
+            biased;
+            () = driving => {}
+            () = renewing => {}
+            // Forwarding wake-ups needs no tokio budget, because the number of client tasks bounds the work.
+            () = unconstrained(waking) => {}
+            // Spawning client tasks needs no tokio budget, because the connection limit bounds the work.
+            () = unconstrained(admitting) => {}
+        }
+    });
+
+    drop(clients);
+    runtime.shutdown_background();
+}
+
+/// Runs the engine's future once it arrives, and drops `ended` when it exits. Resolves only once the
+/// [`EventLoop`] has been `dropped`, so that the listeners are served before and after the engine runs.
+async fn run_driver(
+    arriving: oneshot::Receiver<Driver>,
+    ended: oneshot::Sender<()>,
+    mut dropped: oneshot::Receiver<()>,
+    fatal: Fatal,
+) {
+    let driver = tokio::select! {
+        Ok(driver) = arriving => driver,
+        _ = &mut dropped => return,
+    };
+    if let Err(reason) = driver.await {
+        fatal.report(reason);
+    }
+
+    drop(ended);
+    let _ = dropped.await;
+}
+
 /// Wraps a client task so that a wake-up from another thread puts it in the same run queue as a local
 /// wake-up.
 ///
@@ -175,20 +197,22 @@ impl Future for FairTurn {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
+
+        // Creating the wrapper allocates, so reuse it for as long as the task's waker stays the same.
         let wakers = match this.wakers.take() {
-            Some(wakers) if wakers.0.will_wake(context.waker()) => wakers,
+            Some((real, wrapper)) if real.will_wake(context.waker()) => (real, wrapper),
             _ => {
-                let (client_task, woken_elsewhere) = (context.waker().clone(), this.woken_elsewhere.clone());
-                let waker = SameThreadWaker {
-                    client_task: client_task.clone(),
+                let wrapper = SameThreadWaker {
+                    client_task: context.waker().clone(),
                     home: thread::current().id(),
-                    woken_elsewhere,
+                    woken_elsewhere: this.woken_elsewhere.clone(),
                 };
-                (client_task, Waker::from(Arc::new(waker)))
+                (context.waker().clone(), Waker::from(Arc::new(wrapper)))
             }
         };
-        let wakers = this.wakers.insert(wakers);
-        this.client_task.as_mut().poll(&mut Context::from_waker(&wakers.1))
+
+        let (_, wrapper) = this.wakers.insert(wakers);
+        this.client_task.as_mut().poll(&mut Context::from_waker(wrapper))
     }
 }
 

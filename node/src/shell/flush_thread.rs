@@ -20,15 +20,21 @@ pub(super) fn run(
 ) -> Result<(), String> {
     'jobs: while let Ok((job, mut flushed)) = jobs.recv() {
         stage.begin(job);
+
         let index = loop {
             let durable = stage.run();
             metrics.flush_waits.set(i64::from(matches!(durable, Ok(None))));
             match durable {
                 Ok(Some(index)) => break index,
+                // The disk is full.
                 Ok(None) => {}
+                // Drop the flush of a damaged store, because a repair replaces its state.
                 Err(error) if error.is_damage() => continue 'jobs,
                 Err(error) => return Err(format!("a flush of the store failed: {error}")),
             }
+
+            // Wait before retrying. A job that arrives meanwhile replaces this one, because it means that a
+            // snapshot has superseded the state.
             match jobs.recv_timeout(Duration::from_millis(FLUSH_RETRY_MS)) {
                 Ok((job, next)) => {
                     stage.begin(job);
@@ -40,6 +46,7 @@ pub(super) fn run(
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
         };
+
         done.send(Work::Job(ApplyJob::Flushed(index)));
         flushed();
     }

@@ -49,10 +49,11 @@ impl Handle {
         deadline: Instant,
         progress: &Arc<WriteProgress>,
     ) -> Result<Reply, WriteError> {
+        // A write is safe to propose twice if it has a request ID or only renews leases.
         let is_renewal =
             matches!(command.operation, Some(Operation::KeepLease(_) | Operation::KeepLeases(_)));
-        self.propose(command::encode(command), command.request.is_some() || is_renewal, deadline, progress)
-            .await
+        let repeatable = command.request.is_some() || is_renewal;
+        self.propose(command::encode(command), repeatable, deadline, progress).await
     }
 
     /// Raises the cluster's feature level. Fails unless all members support the level and are reachable.
@@ -62,6 +63,7 @@ impl Handle {
             .map(drop)
     }
 
+    /// Queues an encoded command for the engine, and waits for its reply.
     async fn propose(
         &self,
         command: Bytes,
@@ -69,11 +71,15 @@ impl Handle {
         deadline: Instant,
         progress: &Arc<WriteProgress>,
     ) -> Result<Reply, WriteError> {
+        // The write that gets the permit is the one that the histograms sample.
         let sample = self.sampling.try_acquire();
+
         let (ticket, reply) = WriteTicket::new(Arc::clone(progress));
         let deadline_ms = self.engine_ms(deadline);
         self.send(Arrival::Event(Event::Write { ticket, command, repeatable, deadline_ms }), deadline)
             .await?;
+
+        // The engine enforces the deadline from here on. If it stops instead, the entry may still commit.
         let Ok(reply) = reply.await else {
             return Err(WriteError::Unknown { why: "the node stopped while the write was under way" });
         };
@@ -124,6 +130,7 @@ impl Handle {
             Ok(()) => return Ok(()),
             Err(error) => error.into_inner(),
         };
+
         // Boxed so that this rare path does not enlarge every request's future.
         match Box::pin(tokio::time::timeout_at(deadline.into(), self.requests.send(request))).await {
             Ok(sent) => sent.map_err(|_| Unavailable::Stopping),

@@ -106,12 +106,15 @@ impl LogLane {
     /// completion, and returns `None`.
     pub(super) fn try_persist(&mut self, job: LogJob) -> Result<Option<PersistToken>, String> {
         let mut jobs = VecDeque::from([job]);
-        let token = match self.quick_writer(&jobs[0]) {
+        let token = match self.fast_path_writer(&jobs[0]) {
             Some(mut writer) => writer.run(&mut jobs)?.durable,
             None => None,
         };
+
+        // The job is still there if the fast path was closed or the disk is full. The log thread takes it
+        // over.
         match jobs.pop_front() {
-            Some(job) => self.send(job), // the log thread takes over the job, and retries it if the disk is full
+            Some(job) => self.send(job),
             None => self.unsettled = Some(Instant::now()),
         }
         Ok(token)
@@ -119,14 +122,16 @@ impl LogLane {
 
     /// Locks the log's writer for a direct write (the fast path) if the job is small, the log thread is idle,
     /// the disk has been fast, and enough segment space is preallocated.
-    fn quick_writer(&self, job: &LogJob) -> Option<MutexGuard<'_, Writer>> {
-        let small = matches!(job, LogJob::Persist { reset: None, .. }) && job.bytes() <= SMALL_BYTES;
-        if !small {
+    fn fast_path_writer(&self, job: &LogJob) -> Option<MutexGuard<'_, Writer>> {
+        let is_small = matches!(job, LogJob::Persist { reset: None, .. }) && job.bytes() <= SMALL_BYTES;
+        if !is_small {
             return None;
         }
-        let writer = self.work.pass(&self.writer)?;
-        let quick = writer.is_quick(Instant::now()) && writer.stage.ready_bytes() >= SEGMENT_SPACE_MIN_BYTES;
-        quick.then_some(writer)
+
+        let writer = self.work.try_bypass(&self.writer)?;
+        let will_be_quick =
+            writer.is_quick(Instant::now()) && writer.stage.ready_bytes() >= SEGMENT_SPACE_MIN_BYTES;
+        will_be_quick.then_some(writer)
     }
 
     /// Tells the log thread to mark the end of the log once direct writes (the fast path) have paused for a
@@ -143,6 +148,7 @@ impl LogLane {
 pub(super) struct Writer {
     stage: LogStage,
     metrics: Arc<Metrics>,
+    /// The time until which the fast path is disabled, because of a slow fsync.
     slow_until: Option<Instant>,
 }
 
@@ -152,10 +158,12 @@ impl Writer {
         Writer { stage, metrics, slow_until: None }
     }
 
+    /// Runs and removes the queued `jobs`. Those that do not fit on the disk stay in the queue.
     fn run(&mut self, jobs: &mut VecDeque<LogJob>) -> Result<Progress, String> {
         let entries = jobs.iter().map(LogJob::entries).sum::<usize>();
         let started = Instant::now();
         let progress = self.stage.run(jobs).map_err(|error| format!("the log failed: {error}"))?;
+
         if progress.durable.is_some() {
             let took = started.elapsed();
             self.note(started + took, took);
@@ -178,6 +186,7 @@ impl Writer {
         self.slow_until.is_none_or(|until| now >= until)
     }
 
+    /// Marks the end of the log, because no job has arrived for a while.
     fn idle(&mut self) -> Result<(), String> {
         self.stage.idle().map_err(|error| format!("the log failed: {error}"))?;
         self.metrics.log_bytes.set(gauge(self.stage.size_bytes()));
@@ -200,22 +209,24 @@ pub(super) struct LogThread {
 impl LogThread {
     /// Persists log jobs until the [`LogLane`] is dropped. New segment files are created on helper threads.
     pub(super) fn run(self, events: &UnboundedSender<Event<Live>>, fatal: &Fatal) -> Result<(), String> {
-        let mut maker = None;
-        let mut make = |next: Option<NextSegment>| {
+        let mut segment_thread = None;
+        let mut make_segment = |next: Option<NextSegment>| {
             if let Some(next) = next {
                 // If the helper thread cannot be spawned, the write that needs the next log segment creates
                 // the segment itself.
-                maker = spawn("balsa-segment", fatal.clone(), move || next.make()).ok();
+                segment_thread = spawn("balsa-segment", fatal.clone(), move || next.make()).ok();
             }
         };
-        if let Err(reason) = self.persist(events, &mut make) {
+
+        if let Err(reason) = self.persist(events, &mut make_segment) {
             // Report the error before joining the thread that creates the next segment, which may hang on the
             // failed disk too.
             fatal.report(reason);
         }
-        maker.map_or(Ok(()), |maker| {
-            maker.join().map_err(|_| "the thread that makes a log segment panicked".to_owned())
-        })
+
+        // The segment must be finished before the log can be opened again.
+        let Some(segment_thread) = segment_thread else { return Ok(()) };
+        segment_thread.join().map_err(|_| "the thread that makes a log segment panicked".to_owned())
     }
 
     /// Waits for the log thread's next message. Fails if `wait` elapses or the [`LogLane`] was dropped.
@@ -224,6 +235,8 @@ impl LogThread {
             if let Ok(work) = self.work.try_recv() {
                 return Ok(work);
             }
+
+            // Sleep on a separate channel, so that the engine chooses when queued work wakes this thread.
             let woken = match wait {
                 Some(wait) => self.woken.recv_timeout(wait),
                 None => self.woken.recv().map_err(|_| RecvTimeoutError::Disconnected),
@@ -237,65 +250,87 @@ impl LogThread {
         }
     }
 
+    /// Runs the log thread's loop. `make_segment` starts creating the next segment file, if one is needed.
     fn persist(
         self,
         events: &UnboundedSender<Event<Live>>,
-        make: &mut impl FnMut(Option<NextSegment>),
+        make_segment: &mut impl FnMut(Option<NextSegment>),
     ) -> Result<(), String> {
         let mut queue = VecDeque::new();
-        let mut idle = false;
-        let mut full = false;
+        let mut is_idle = false;
+        let mut is_full = false;
+
         loop {
-            let next = match (full, idle) {
-                (true, _) => self.next(Some(FULL_RETRY)),
-                (false, true) => self.next(None),
-                (false, false) => self.next(Some(IDLE)),
+            // Wake up without new work only to retry on a full disk, or to mark the end of the log.
+            let wait = if is_full {
+                Some(FULL_RETRY)
+            } else if is_idle {
+                None
+            } else {
+                Some(IDLE)
             };
+            let next = self.next(wait);
+
             let mut writer = self.writer.lock();
             match next {
                 Ok(Work::Job(job)) => queue.push_back(job),
-                Err(RecvTimeoutError::Timeout) | Ok(Work::Settle) if full => {}
+                // Retry the jobs that wait for disk space.
+                Err(RecvTimeoutError::Timeout) | Ok(Work::Settle) if is_full => {}
                 Err(RecvTimeoutError::Timeout) | Ok(Work::Settle) => {
                     writer.idle()?;
-                    make(writer.next_segment()?);
-                    idle = true;
+                    make_segment(writer.next_segment()?);
+                    is_idle = true;
                     continue;
                 }
                 Err(RecvTimeoutError::Disconnected) => {
                     writer.stage.clear_archive();
                     // The jobs that still wait for disk space were never acknowledged, so they can be
                     // dropped.
-                    return if full { Ok(()) } else { writer.idle() };
+                    return if is_full { Ok(()) } else { writer.idle() };
                 }
             }
-            idle = false;
-            queue.extend(self.work.try_iter().filter_map(|work| match work {
-                Work::Job(job) => Some(job),
-                Work::Settle => None, // the log thread marks the end of the log anyway once it is idle
-            }));
-            let before = queue.len();
+            is_idle = false;
+
+            // Group commit: all jobs that are queued by now share one fsync. A `Settle` can be ignored,
+            // because this thread marks the end of the log anyway once it is idle.
+            for work in self.work.try_iter() {
+                if let Work::Job(job) = work {
+                    queue.push_back(job);
+                }
+            }
+            let queued = queue.len();
             let progress = writer.run(&mut queue)?;
             if !progress.full {
-                make(writer.next_segment()?);
+                make_segment(writer.next_segment()?);
             }
+
+            // Sending to the engine fails only during shutdown.
             for read in writer.stage.take_archive_reads() {
                 let _ = events.send(Event::ArchiveRead(read));
             }
+
+            // Reopen the fast path before the engine learns of the write, so that its next job can use it.
             drop(writer);
-            self.work.done(before - queue.len());
+            self.work.done(queued - queue.len());
             if let Some(token) = progress.durable {
-                let _ = events.send(Event::Persisted(token)); // sending to the engine fails only during shutdown
+                let _ = events.send(Event::Persisted(token));
             }
-            if progress.full != full {
-                full = progress.full;
-                if full {
-                    tracing::error!(
-                        "the disk is full: this node acknowledges no writes until more than `disk_headroom_bytes` is free"
-                    );
-                } else {
-                    tracing::info!("the disk has free space again");
-                }
+
+            if progress.full != is_full {
+                is_full = progress.full;
+                log_space_change(is_full);
             }
         }
+    }
+}
+
+/// Logs that the disk has become full, or has free space again.
+fn log_space_change(is_full: bool) {
+    if is_full {
+        tracing::error!(
+            "the disk is full: this node acknowledges no writes until more than `disk_headroom_bytes` is free"
+        );
+    } else {
+        tracing::info!("the disk has free space again");
     }
 }

@@ -19,9 +19,14 @@ pub(super) fn run(mut file: MarkFile, mut marks: watch::Receiver<Mark>, runtime:
             is_failing = false;
             continue;
         };
-        if !std::mem::replace(&mut is_failing, true) {
+
+        // Log only the first of consecutive failures.
+        if !is_failing {
+            is_failing = true;
             tracing::warn!(%error, "cannot write the log's mark, so the next start may not notice a lost end of the log");
         }
+
+        // Try again after a delay, even without a new mark, unless that would hold up the shutdown.
         let is_stopping = marks.has_changed().is_err();
         if !is_stopping {
             std::thread::sleep(RETRY_DELAY);

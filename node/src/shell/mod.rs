@@ -73,9 +73,9 @@ impl Fatal {
     pub fn report(&self, reason: String) {
         tracing::error!(reason, "the node stops");
         self.reason.send_if_modified(|current| {
-            let first = current.is_none();
+            let is_first = current.is_none();
             current.get_or_insert(reason);
-            first
+            is_first
         });
     }
 
@@ -84,6 +84,7 @@ impl Fatal {
         let mut receiver = self.reason.subscribe();
         match receiver.wait_for(Option::is_some).await {
             Ok(reason) => reason.clone().unwrap_or_default(),
+            // The channel cannot close, because `self` holds the sender.
             Err(_) => std::future::pending().await,
         }
     }
@@ -107,6 +108,7 @@ fn spawn(
     })
 }
 
+/// Converts a duration to milliseconds, saturating.
 fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -15,6 +15,8 @@ pub(super) fn send_all(hub: &PeerHub, outgoing: BTreeMap<NodeId, Vec<PeerMessage
     send(outgoing, |to, frames| hub.send(to, frames), |to, frames| hub.send_requests(to, frames))
 }
 
+/// Implements [`send_all`] on top of two functions. `queue` takes all of its frames or none, and
+/// `queue_requests` returns how many it took.
 fn send(
     outgoing: BTreeMap<NodeId, Vec<PeerMessage>>,
     queue: impl Fn(NodeId, Vec<Bytes>) -> bool,
@@ -25,12 +27,16 @@ fn send(
         let (mut requests, messages): (Vec<_>, Vec<_>) =
             messages.into_iter().partition(PeerMessage::is_request);
         let encoded = |messages: &[PeerMessage]| messages.iter().map(message::encode).collect();
+
         let mut lost = Vec::new();
         if !messages.is_empty() && !queue(to, encoded(&messages)) {
             lost = messages;
         }
+
         if !requests.is_empty() {
             let taken = queue_requests(to, encoded(&requests));
+
+            // Requests with priority, such as lease renewals, use the protocol's queue if their own is full.
             let (with_priority, others): (Vec<_>, Vec<_>) =
                 requests.drain(taken..).partition(PeerMessage::has_priority);
             if !with_priority.is_empty() && !queue(to, encoded(&with_priority)) {
@@ -38,6 +44,7 @@ fn send(
             }
             lost.extend(others);
         }
+
         not_sent.extend(lost.into_iter().map(|message| Event::NotSent { to, message }));
     }
     not_sent

@@ -25,7 +25,8 @@ pub(super) struct QueueReceiver<W> {
 impl<W> Queue<W> {
     /// Creates an empty queue, and returns both ends.
     pub(super) fn new() -> (Queue<W>, QueueReceiver<W>) {
-        let ((sender, receiver), pending) = (channel(), Arc::<AtomicUsize>::default());
+        let (sender, receiver) = channel();
+        let pending = Arc::new(AtomicUsize::new(0));
         (Queue { work: sender, pending: Arc::clone(&pending) }, QueueReceiver { work: receiver, pending })
     }
 
@@ -44,7 +45,7 @@ impl<W> Queue<W> {
 
     /// Locks the worker's `writer`, so that the caller can run a job itself (the fast path). Returns `None`
     /// if a job is pending or the lock is held. Never blocks.
-    pub(super) fn pass<'a, T>(&self, writer: &'a Mutex<T>) -> Option<MutexGuard<'a, T>> {
+    pub(super) fn try_bypass<'a, T>(&self, writer: &'a Mutex<T>) -> Option<MutexGuard<'a, T>> {
         if self.pending.load(Ordering::Acquire) > 0 { None } else { writer.try_lock() }
     }
 }

@@ -16,13 +16,13 @@ pub struct Signal {
     waiting: AtomicUsize,
     notify: Notify,
     /// Notifiers for lock queue entries, indexed by the entry's fencing token modulo the number of notifiers.
-    places: Box<[Notify]>,
+    lock_entries: Box<[Notify]>,
 }
 
 impl Default for Signal {
     fn default() -> Signal {
-        let places = (0..LOCK_ENTRY_SIGNALS).map(|_| Notify::new()).collect();
-        Signal { waiting: AtomicUsize::new(0), notify: Notify::new(), places }
+        let lock_entries = (0..LOCK_ENTRY_SIGNALS).map(|_| Notify::new()).collect();
+        Signal { waiting: AtomicUsize::new(0), notify: Notify::new(), lock_entries }
     }
 }
 
@@ -31,21 +31,23 @@ impl Default for Signal {
 pub struct Listener<'a>(&'a Signal);
 
 impl Signal {
-    /// Announces a new store state. `moved_places` lists the tokens of the lock queue entries that were
+    /// Announces a new store state. `moved_tokens` lists the tokens of the lock queue entries that were
     /// added, were removed or reached the front.
-    pub fn published(&self, moved_places: &[u64]) {
+    pub fn published(&self, moved_tokens: &[u64]) {
         fence(Ordering::SeqCst); // publish the store's state before checking for listeners
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.notify.notify_waiters();
         }
-        moved_places.iter().for_each(|token| self.place(*token).notify_waiters());
+        for &token in moved_tokens {
+            self.lock_entry(token).notify_waiters();
+        }
     }
 
     /// Announces that a snapshot has replaced the store's state. Wakes all lock waiters, because any queue
     /// entry may have changed.
     pub fn replaced(&self) {
         self.published(&[]);
-        self.places.iter().for_each(Notify::notify_waiters);
+        self.lock_entries.iter().for_each(Notify::notify_waiters);
     }
 
     /// Returns a listener that is notified of every state that the store publishes from now on.
@@ -58,11 +60,11 @@ impl Signal {
     /// Returns a future that resolves when the lock queue entry `token` next changes. Spurious wake-ups are
     /// possible.
     pub fn next_move(&self, token: u64) -> Notified<'_> {
-        self.place(token).notified()
+        self.lock_entry(token).notified()
     }
 
-    fn place(&self, token: u64) -> &Notify {
-        &self.places[token as usize % LOCK_ENTRY_SIGNALS]
+    fn lock_entry(&self, token: u64) -> &Notify {
+        &self.lock_entries[token as usize % LOCK_ENTRY_SIGNALS]
     }
 }
 

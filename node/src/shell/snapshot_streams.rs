@@ -96,13 +96,15 @@ impl Streams {
         if let Some(stream) = self.0.state.lock().by_peer.get(&to) {
             return stream.index;
         }
+
         let source = begin();
         let index = Index(source.index());
+
         let mut state = self.0.state.lock();
         state.next_id += 1;
         let outgoing = Arc::new(Mutex::new(OutgoingSnapshot::new(state.next_id, source)));
         state.by_peer.insert(to, Stream { outgoing, index, task: None });
-        self.show(&state);
+        self.update_gauge(&state);
         index
     }
 
@@ -111,26 +113,30 @@ impl Streams {
     pub(super) fn start(&self, to: NodeId, term: Term, meta: SnapshotMeta) {
         let mut state = self.0.state.lock();
         let Some(stream) = state.by_peer.get_mut(&to) else {
+            // There is no snapshot for this peer, so report a failure.
             let _ = self.0.context.events.send(Event::SnapshotSent { to, index: None });
             return;
         };
+
         if let Some((task, _)) = stream.task.take() {
             task.abort();
         }
         tracing::info!(peer = %to, index = %meta.index, "a snapshot is being sent");
-        let (responses, heard) = mpsc::channel(RESPONSES);
-        let (shared, outgoing) = (Arc::clone(&self.0), Arc::clone(&stream.outgoing));
+
+        let (responses, response_queue) = mpsc::channel(RESPONSES);
+        let shared = Arc::clone(&self.0);
+        let outgoing = Arc::clone(&stream.outgoing);
         let streams = self.clone();
         let task = self.0.context.runtime.spawn(async move {
             let index = meta.index;
             outgoing.lock().start(term, meta);
-            let outcome = shared.stream(to, &outgoing, heard).await;
+            let outcome = shared.stream(to, &outgoing, response_queue).await;
             if outcome.is_err() {
                 // Back off after a failed snapshot transfer, because its cause would probably make the next
                 // transfer fail too.
                 sleep(FAILURE_PAUSE).await;
             }
-            streams.ended(to, index, &outgoing, outcome);
+            streams.finish(to, index, &outgoing, outcome);
         });
         stream.task = Some((task.abort_handle(), responses));
     }
@@ -144,15 +150,17 @@ impl Streams {
     }
 
     /// Cancels the snapshot transfer to a peer.
-    pub(super) fn drop_one(&self, to: NodeId) {
+    pub(super) fn cancel(&self, to: NodeId) {
         let mut state = self.0.state.lock();
         let gone = state.by_peer.remove(&to);
-        self.show(&state);
+        self.update_gauge(&state);
+
         // Dropping the snapshot may delete the files that it pinned, which must not block the engine thread.
         self.0.context.runtime.spawn_blocking(move || drop(gone));
     }
 
-    fn ended(
+    /// Removes a transfer that has ended, and reports its outcome to the engine.
+    fn finish(
         &self,
         to: NodeId,
         index: Index,
@@ -160,12 +168,15 @@ impl Streams {
         outcome: Result<(), String>,
     ) {
         let mut state = self.0.state.lock();
+
         // Ignore the result if the snapshot transfer was cancelled or replaced by a newer one.
-        if state.by_peer.get(&to).is_none_or(|stream| !Arc::ptr_eq(&stream.outgoing, outgoing)) {
+        let is_current = state.by_peer.get(&to).is_some_and(|stream| Arc::ptr_eq(&stream.outgoing, outgoing));
+        if !is_current {
             return;
         }
         state.by_peer.remove(&to);
-        self.show(&state);
+        self.update_gauge(&state);
+
         let metrics = &self.0.context.metrics;
         match &outcome {
             Ok(()) => {
@@ -177,17 +188,19 @@ impl Streams {
                 tracing::warn!(peer = %to, %index, reason, "sending a snapshot failed");
             }
         }
-        let _ =
-            self.0.context.events.send(Event::SnapshotSent { to, index: outcome.is_ok().then_some(index) });
+
+        let index = outcome.is_ok().then_some(index);
+        let _ = self.0.context.events.send(Event::SnapshotSent { to, index });
     }
 
-    fn show(&self, state: &State) {
+    fn update_gauge(&self, state: &State) {
         let count = i64::try_from(state.by_peer.len()).unwrap_or(i64::MAX);
         self.0.context.metrics.snapshots_out.set(count);
     }
 }
 
 impl Shared {
+    /// Sends a snapshot until the peer has installed it, or the transfer fails.
     async fn stream(
         &self,
         to: NodeId,
@@ -196,6 +209,7 @@ impl Shared {
     ) -> Result<(), String> {
         let mut heard_at = Instant::now();
         loop {
+            // Send the next frame, if there is one. Only chunks count toward the rate limit.
             let frame =
                 block(|| outgoing.lock().next_frame(CHUNK_BYTES)).map_err(|error| error.to_string())?;
             let chunk_bytes = match &frame {
@@ -209,10 +223,14 @@ impl Shared {
                 Some(frame) => self.context.hub.send_bulk(to, frame.encode()).await.is_ok(),
                 None => true,
             };
+
+            // A connection that accepts a chunk shows that the peer is still reading.
             if was_taken && chunk_bytes > 0 {
-                heard_at = Instant::now(); // the connection accepted a snapshot chunk, so the peer is still reading
+                heard_at = Instant::now();
                 self.context.metrics.snapshot_sent_bytes.inc_by(chunk_bytes as u64);
             }
+
+            // Look for a response, for as long as the protocol wants to wait before its next frame.
             let wait = outgoing.lock().sent(was_taken);
             let response = match wait {
                 Duration::ZERO => responses.try_recv().ok(),
@@ -225,8 +243,9 @@ impl Shared {
                 continue;
             };
             heard_at = Instant::now();
-            let heard = block(|| outgoing.lock().handle(response)).map_err(|error| error.to_string())?;
-            match heard {
+
+            let outcome = block(|| outgoing.lock().handle(response)).map_err(|error| error.to_string())?;
+            match outcome {
                 SendOutcome::Installed => return Ok(()),
                 SendOutcome::Failed(why) => return Err(why.to_string()),
                 SendOutcome::Continue { resumed: true } => {

@@ -37,8 +37,8 @@ impl Ticker {
 
     /// Waits for the planned tick. Cancel-safe.
     pub(super) async fn wait(&mut self) {
-        let deadline =
-            (self.epoch + Duration::from_millis(self.last_tick_ms + self.planned * self.tick_ms)).into();
+        let deadline_ms = self.last_tick_ms + self.planned * self.tick_ms;
+        let deadline = tokio::time::Instant::from(self.epoch + Duration::from_millis(deadline_ms));
         if deadline != self.timer.deadline() {
             self.timer.as_mut().reset(deadline);
         }
@@ -50,6 +50,8 @@ impl Ticker {
         let ticks = (now_ms - self.last_tick_ms) / self.tick_ms;
         let elapsed = Elapsed { quiet: ticks.min(self.planned - 1), is_due: ticks >= self.planned };
         self.last_tick_ms += ticks * self.tick_ms;
+
+        // The plan was relative to the previous tick, so discard it. The next call of `plan` makes a new one.
         if ticks > 0 {
             self.planned = u64::MAX;
         }

@@ -35,24 +35,31 @@ impl TimeSlice {
 
     /// Runs `work` only within slices. The result must be spawned as a task that is never aborted.
     pub(super) async fn run(self: Rc<Self>, mut work: impl Future<Output = ()> + Unpin) {
-        let (id, mut is_postponed) = (task::id(), false);
+        let id = task::id();
+        let mut is_postponed = false;
         poll_fn(|context| {
+            // A task must not overtake those that are already waiting for a slice.
             let mut postponed = self.postponed.borrow_mut();
-            let may_run = postponed.front().is_none_or(|(first, _)| *first == id) && self.has_time_left();
+            let is_next = postponed.front().is_none_or(|(first, _)| *first == id);
+            let may_run = is_next && self.has_time_left();
             if may_run {
                 postponed.pop_front();
             } else if !is_postponed {
                 postponed.push_back((id, context.waker().clone()));
             }
             is_postponed = !may_run;
+
+            // A postponed task has used up its wake-up, so keep the first one scheduled.
             if let Some((_, first)) = postponed.front() {
                 first.wake_by_ref();
             }
+
             if may_run { Pin::new(&mut work).poll(context) } else { Poll::Pending }
         })
         .await
     }
 
+    /// Returns whether the current slice has time left. The first call after a renewal starts its clock.
     fn has_time_left(&self) -> bool {
         let now = Instant::now();
         let end = self.end.get().unwrap_or_else(|| now + SLICE);

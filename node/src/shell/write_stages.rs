@@ -39,7 +39,8 @@ impl WriteProgress {
     /// Records when the write finished `stage`, unless an earlier stage was skipped, as `Commit` is for a
     /// write that is forwarded to the leader.
     pub fn finish(&self, stage: WriteStage) {
-        if self.ends[..stage as usize].iter().all(|end| end.get().is_some()) {
+        let passed_earlier_stages = self.ends[..stage as usize].iter().all(|end| end.get().is_some());
+        if passed_earlier_stages {
             self.ends[stage as usize].get_or_init(Instant::now);
         }
     }
@@ -50,8 +51,11 @@ impl WriteProgress {
         if self.end_of(WriteStage::Respond).is_none() {
             return;
         }
+
+        // Each stage starts where the previous one ended.
+        let ends = self.ends.iter().filter_map(OnceLock::get);
         let mut start = self.submitted;
-        for (histogram, end) in metrics.write_stages.iter().zip(self.ends.iter().filter_map(OnceLock::get)) {
+        for (histogram, end) in metrics.write_stages.iter().zip(ends) {
             histogram.observe((*end - start).as_secs_f64());
             start = *end;
         }

@@ -64,9 +64,9 @@ fn lane_with_headroom(overlay_bytes: usize, headroom_bytes: u64) -> Lane {
     let config = StoreConfig { overlay_bytes, ..StoreConfig::default() };
     let engine = MemoryRows::new();
     let store = Store::open(Arc::new(engine.clone()), config).unwrap();
-    let folder = DiskDir { disk: Arc::new(SimDisk::new()), path: "data".into() };
+    let dir = DiskDir { disk: Arc::new(SimDisk::new()), path: "data".into() };
     let (lane, jobs) = ApplyLane::new(Writer {
-        store: StoreWriter::new(ApplyStage::new(store, folder, headroom_bytes)),
+        store: StoreWriter::new(ApplyStage::new(store, dir, headroom_bytes)),
         flushes: flush_jobs,
         begin_flush: Arc::new(|| Box::new(|| ())),
         events,
@@ -145,6 +145,17 @@ fn replaced_files_are_released_while_both_overlays_are_full() {
     lane.lane.run(&lane.jobs.take().unwrap()).unwrap();
     assert_eq!(lane.lane.writer.lock().store.store().applied_index(), 2, "the flush has not ended");
     assert!(replaced.upgrade().is_none());
+}
+
+#[test]
+fn only_a_flush_soon_after_another_is_a_burst() {
+    let earlier = Instant::now();
+    assert!(!is_burst(None, earlier), "the first flush");
+
+    let just_under = BURST_INTERVAL - Duration::from_millis(1);
+    for (gap, expected) in [(Duration::ZERO, true), (just_under, true), (BURST_INTERVAL, false)] {
+        assert_eq!(is_burst(Some(earlier), earlier + gap), expected, "after {gap:?}");
+    }
 }
 
 const SENDER: NodeId = NodeId(2);
