@@ -208,7 +208,7 @@ impl Log {
     /// Call this when the log is idle and before shutdown. It does nothing if the log already ends with a
     /// marker batch.
     pub fn mark(&mut self) -> Result<(), LogError> {
-        // The marker needs a sync of its own, because its header covers only what was durable before it.
+        // Sync first, because the marker's header covers only what is durable when it is written.
         self.sync()?;
 
         let is_marked = self.marked_until == Some(self.writer.next_batch());

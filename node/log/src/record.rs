@@ -218,7 +218,6 @@ impl<'a> Iterator for Records<'a> {
 
         // The start of the next record is unknown after an error, so the iteration ends there.
         let record = self.take_record();
-
         if record.is_err() {
             self.rest = &[];
         }

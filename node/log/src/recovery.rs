@@ -435,7 +435,6 @@ fn rewrite_and_sync(segment: &Segment, begin: u64, end: u64) -> Result<(), LogEr
 }
 
 /// Durably overwrites part of a segment with zeros.
-
 fn zero(segment: &Segment, begin: u64, end: u64) -> Result<(), LogError> {
     static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
     for offset in (begin..end).step_by(ZEROS.len()) {

@@ -249,7 +249,6 @@ fn allocate(dir: &DiskDir, path: &Path, len_bytes: u64) -> Result<Box<dyn DiskFi
 }
 
 /// Tells a full disk, which the log survives, from any other I/O error, which is fatal.
-
 fn full_or_failed(operation: &'static str, path: &Path, source: io::Error) -> LogError {
     let path = path.to_path_buf();
     match source.kind() {

@@ -129,10 +129,9 @@ impl State {
 
             // A base record only repeats the state, so any difference means that earlier records are missing
             // or wrong.
+            Record::Base(..) if self.base() == *record => {}
             Record::Base(..) => {
-                if self.base() != *record {
-                    return Err(format!("{record:?} does not match the replayed state {:?}", self.base()));
-                }
+                return Err(format!("{record:?} does not match the replayed state {:?}", self.base()));
             }
         }
         Ok(())

@@ -378,8 +378,6 @@ impl<I: Inbox> Dialer<I> {
             return outcome;
         }
 
-        // Set `reached` only after the inbox knows of the connection, because `run` then reports a
-        // disconnection.
         let since = Instant::now();
         self.last_good_address.set(name, address);
         self.lane.open();
@@ -387,6 +385,9 @@ impl<I: Inbox> Dialer<I> {
         if self.lane.kind == LaneKind::Message {
             self.inbox.connected(self.node).await;
         }
+
+        // `run` reports a disconnection if `reached` is set, so set it only after the connection was
+        // reported.
         let _ = reached.set((name.to_owned(), address));
 
         let why = tokio::select! {

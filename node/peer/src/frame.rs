@@ -288,7 +288,6 @@ impl Decoder {
 }
 
 /// Verifies the checksum of a complete frame.
-
 fn verify(frame: &[u8], header: Header) -> Result<(), FrameError> {
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&frame[..8]), &frame[HEADER_BYTES..]);
     if checksum == header.checksum { Ok(()) } else { Err(FrameError::Checksum) }

@@ -392,7 +392,6 @@ impl Drop for Admission {
 
         // A newer stream may have taken over the entry.
         let key = (self.from, self.lane);
-
         if state.sessions.get(&key).is_some_and(|session| session.age == self.age) {
             state.sessions.remove(&key);
         }

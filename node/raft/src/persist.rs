@@ -148,7 +148,6 @@ pub(crate) fn try_merge(older: &mut Message, newer: &Message) -> bool {
     }
 
     // Acknowledgements are cumulative, so the higher one implies the lower.
-
     match (&mut older.body, &newer.body) {
         (Body::AppendAccepted { match_index: old }, Body::AppendAccepted { match_index: new })
         | (Body::SnapshotInstalled { match_index: old }, Body::SnapshotInstalled { match_index: new }) => {

@@ -11,7 +11,6 @@ impl HandshakePacer {
     /// Waits until the next handshake may begin.
     pub(crate) async fn next(&self) {
         // Holding the lock across the yield lets the waiting handshakes through one at a time.
-
         let _next = self.0.lock().await;
         tokio::task::yield_now().await;
     }

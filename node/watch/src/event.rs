@@ -79,7 +79,6 @@ impl Event {
 }
 
 /// Copies a small value, so that it does not keep a larger buffer alive.
-
 fn detach(value: Value) -> Value {
     if value.value.len() < OWN_BUFFER_BYTES {
         Value { value: Bytes::copy_from_slice(&value.value), ..value }

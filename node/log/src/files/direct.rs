@@ -73,7 +73,7 @@ impl Direct {
             return Ok(false);
         }
 
-        // A `Vec<u8>` has no alignment, so allocate extra space and start at its first aligned address.
+        // A `Vec<u8>` can start anywhere, so allocate extra space and use its first aligned address.
         let mut memory = self.memory.lock();
         let needed_bytes = bytes.len().min(PIECE_BYTES) + MEMORY_ALIGN_BYTES;
         if memory.len() < needed_bytes {

@@ -138,7 +138,6 @@ impl DiskFile for RealFile {
 
         // Then write zeros: the first write to a block that is only preallocated updates metadata, which
         // costs a journal commit.
-
         let zeros = vec![0; len_bytes.min(1 << 20) as usize];
         let mut offset = 0;
         while offset < len_bytes {

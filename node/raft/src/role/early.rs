@@ -73,7 +73,6 @@ impl Raft {
         let is_connected = |voter| !self.disconnected.contains(&voter);
 
         // A connected voter that has not responded could still vote for either side.
-
         let membership = self.log.membership();
         let may_win = has_quorum(membership, |voter| vote_of(voter).unwrap_or(is_connected(voter)));
         // Another campaign would depose a rival that has just won.

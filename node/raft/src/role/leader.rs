@@ -113,9 +113,8 @@ impl Raft {
 
         let changes_membership = self.log.append(entry);
         if changes_membership {
-            // A new peer starts as active, so that a quorum check does not fail before the peer could
-            // respond.
             self.membership_changed = true;
+            // A new peer starts as active, so that a quorum check cannot fail before the peer could respond.
             self.update_peers(index, true);
         }
         (term, index)
@@ -186,8 +185,8 @@ impl Raft {
     }
 
     /// Steps down unless a quorum has responded since the last check, or within `step_down_timeout` ticks
-    /// (CheckQuorum). A leader that is cut off cannot commit, and would keep its clients waiting (thesis
-    /// 6.2).
+    /// (CheckQuorum). A leader that is cut off cannot commit, and would keep its clients waiting
+    /// (thesis 6.2).
     fn check_quorum(&mut self, step_down_timeout: u32) {
         let RoleState::Leader(leader) = &mut self.role else { return };
 
@@ -343,10 +342,10 @@ impl Raft {
             return;
         }
 
-        // Once the joint membership has committed, the old voters cannot decide anything without the new
-        // ones, so it is safe to drop them (thesis 4.3, hazard 16).
         let membership = self.log.membership();
         if membership.is_joint() {
+            // With the joint membership committed, the old voters cannot decide anything without the new
+            // ones, so it is safe to drop them (thesis 4.3, hazard 16).
             if membership.auto_leave
                 && let Ok(left) = membership.leave_joint()
             {

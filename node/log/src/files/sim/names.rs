@@ -11,8 +11,7 @@ pub(super) struct Names {
     dirs: BTreeSet<PathBuf>,
     /// Maps each file path that currently exists on the simulated disk, durably or not, to its inode.
     visible: BTreeMap<PathBuf, u64>,
-    /// Maps each file path that is sure to survive a power loss, unless a pending change removes it, to its
-    /// inode.
+    /// Maps each file path to its inode as of the last sync of its directory.
     durable: BTreeMap<PathBuf, u64>,
     /// The unsynced directory changes, in order, that turn the durable file names into the currently visible
     /// ones.
