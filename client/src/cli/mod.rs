@@ -1,5 +1,5 @@
-//! The `balsa` command line tool. It parses arguments, calls the [`Client`], and prints the result as text or
-//! JSON. The exit code says whether a write was applied.
+//! The `balsa` command line tool. It parses arguments, calls the [`Client`](crate::Client), and prints the
+//! result as text or JSON. The exit code says whether a write was applied.
 //!
 //! The modules are listed from the bottom up, and each uses only those above it:
 //!
@@ -55,53 +55,67 @@ pub async fn run(args: Args) -> ExitCode {
     for warning in args::WARNINGS.get().into_iter().flatten() {
         output.note(&format!("warning: {}", output.escaped(warning)));
     }
-    // As JSON, the response is the result.
+
+    // With JSON output, the response is the command's result, so it is always needed.
     let needs_no_response = args.command.needs_no_response() && args.output == args::Format::Text;
-    let (is_interactive, endpoints) = (args.command.is_interactive(), args.endpoints.clone());
+    let is_interactive = args.command.is_interactive();
     let is_status = matches!(args.command, Command::Status(_));
-    let done = with_slow_notice(&output, is_interactive, &endpoints, commands::run(args, &output)).await;
+    let endpoints = args.endpoints.clone();
+    let result = with_slow_notice(&output, is_interactive, &endpoints, commands::run(args, &output)).await;
+
     if let Some(failure) = output.failure() {
         output.error(&format!("the output is incomplete: {}", failure.error), None);
         if failure.was_result {
             return ExitCode::from(EXIT_NOT_APPLIED);
         }
     }
-    ExitCode::from(match done {
+
+    ExitCode::from(match result {
         Ok(code) => code,
         Err(error @ CliError::Write(WriteError::Applied(_))) if needs_no_response => {
             output.note(&error.to_string());
             0
         }
+        Err(error @ CliError::OutputClosed) => error.exit_code(),
         Err(error) => {
-            if !matches!(error, CliError::OutputClosed) {
-                output.error(&error.to_string(), error.problem().as_deref());
-                if let CliError::NoKey { key, at } = &error
-                    && key.ends_with('/')
-                    && output.format() == args::Format::Text
-                {
-                    hints::how_to_list(&output, key, *at);
-                }
-                if !is_status
-                    && output.format() == args::Format::Text
-                    && error.got_no_response()
-                    && let Some(outage) = commands::outage(&endpoints).await
-                {
-                    output.note(&output.escaped(&outage));
-                }
-                let code = error.problem().map(|problem| problem.code_text().to_owned());
-                if code.as_deref() == Some("credentials_required") {
-                    output.note("to authenticate, set BALSA_TOKEN to a token, or BALSA_TOKEN_FILE to a file that contains one");
-                } else if error.suggests_outage() && output.stderr_is_terminal() {
-                    output.note(if is_status {
-                        "check the cluster's address in --endpoints or BALSA_ENDPOINTS"
-                    } else {
-                        "run `balsa status` to check the cluster's health"
-                    });
-                }
-            }
+            report_error(&output, &error, &endpoints, is_status).await;
             error.exit_code()
         }
     })
+}
+
+/// Prints the error of a command, followed by advice on what to do next.
+async fn report_error(output: &Output, error: &CliError, endpoints: &str, is_status: bool) {
+    output.error(&error.to_string(), error.problem().as_deref());
+
+    let is_text = output.format() == args::Format::Text;
+    if let CliError::NoKey { key, at } = error
+        && key.ends_with('/')
+        && is_text
+    {
+        hints::how_to_list(output, key, *at);
+    }
+    if !is_status
+        && is_text
+        && error.got_no_response()
+        && let Some(outage) = commands::outage(endpoints).await
+    {
+        output.note(&output.escaped(&outage));
+    }
+
+    let lacks_credentials =
+        error.problem().is_some_and(|problem| problem.code_text() == "credentials_required");
+    if lacks_credentials {
+        output.note(
+            "to authenticate, set BALSA_TOKEN to a token, or BALSA_TOKEN_FILE to a file that contains one",
+        );
+    } else if error.suggests_outage() && output.stderr_is_terminal() {
+        output.note(if is_status {
+            "check the cluster's address in --endpoints or BALSA_ENDPOINTS"
+        } else {
+            "run `balsa status` to check the cluster's health"
+        });
+    }
 }
 
 /// Runs `work`. If an interactive command is slow, tells the user on the terminal which endpoints it is

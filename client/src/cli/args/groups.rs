@@ -42,7 +42,9 @@ const NAME_WIDTH: usize = 15;
 
 /// Makes the top-level help list the commands in groups, which clap cannot do by itself.
 pub(super) fn with_groups(root: Command, width: usize) -> Command {
-    let (header, literal) = (*root.get_styles().get_header(), *root.get_styles().get_literal());
+    let header = *root.get_styles().get_header();
+    let literal = *root.get_styles().get_literal();
+
     let mut template = StyledStr::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, names) in GROUPS {
         let _ = writeln!(template, "\n{header}{heading}:{header:#}");
@@ -53,6 +55,7 @@ pub(super) fn with_groups(root: Command, width: usize) -> Command {
             let _ = writeln!(template, "  {literal}{name:NAME_WIDTH$}{literal:#}{about}");
         }
     }
+
     let _ = write!(template, "\n{header}Global options:{header:#}\n{{options}}{{after-help}}");
     root.help_template(template)
 }

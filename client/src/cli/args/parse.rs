@@ -25,28 +25,32 @@ impl Args {
     /// Parses the arguments of this process. On a usage error, prints the error and exits.
     pub fn of_process() -> Args {
         let line: Vec<OsString> = std::env::args_os().collect();
-        let resolve = |(mut args, matches): (Args, ArgMatches)| {
-            let mut warnings = prefix::warnings(&matches);
-            if args.command.connects() {
-                let flag = |name| {
-                    let is_typed = matches.value_source(name) == Some(ValueSource::CommandLine);
-                    matches.get_one::<String>(name).filter(|_| is_typed).map(String::as_str)
-                };
-                let cluster = if let super::Command::Undo(undo) = &args.command {
-                    undo.cluster.as_deref()
-                } else {
-                    None
-                };
-                let flags = Flags { endpoints: flag("endpoints"), context: flag("context"), cluster };
-                let connection = Connection::resolve(&flags, &mut warnings);
-                let connection =
-                    connection.map_err(|error| Error::raw(ErrorKind::InvalidValue, format!("{error}\n")))?;
-                args.endpoints.clone_from(&connection.endpoints);
-            }
-            WARNINGS.get_or_init(|| warnings);
-            Ok(args)
-        };
-        Args::with_matches(&line).and_then(resolve).unwrap_or_else(|error| without_secrets(error).exit())
+        let parsed = Args::with_matches(&line).and_then(|(args, matches)| args.resolve(&matches));
+        parsed.unwrap_or_else(|error| without_secrets(error).exit())
+    }
+
+    /// Resolves the connection if the command needs one, and records the [`WARNINGS`].
+    fn resolve(mut self, matches: &ArgMatches) -> Result<Args, Error> {
+        let mut warnings = prefix::warnings(matches);
+        if self.command.connects() {
+            // clap also fills these arguments from variables and defaults, which have a lower precedence.
+            let flag = |name| {
+                let is_typed = matches.value_source(name) == Some(ValueSource::CommandLine);
+                matches.get_one::<String>(name).filter(|_| is_typed).map(String::as_str)
+            };
+            let cluster = match &self.command {
+                super::Command::Undo(undo) => undo.cluster.as_deref(),
+                _ => None,
+            };
+            let flags = Flags { endpoints: flag("endpoints"), context: flag("context"), cluster };
+
+            let connection = Connection::resolve(&flags, &mut warnings)
+                .map_err(|error| Error::raw(ErrorKind::InvalidValue, format!("{error}\n")))?;
+            self.endpoints.clone_from(&connection.endpoints);
+        }
+
+        WARNINGS.get_or_init(|| warnings);
+        Ok(self)
     }
 
     #[cfg(test)]
@@ -100,6 +104,7 @@ fn improve_error(mut error: Error, line: &[OsString]) -> Error {
     if error.kind() != ErrorKind::MissingRequiredArgument {
         return error;
     }
+
     // clap's usage line would list options that are set by the environment as if they were required.
     let without = Args::command()
         .mut_args(|argument| if argument.is_global_set() { argument.env(None::<&str>) } else { argument });
@@ -113,27 +118,38 @@ fn improve_error(mut error: Error, line: &[OsString]) -> Error {
 /// Parses the command line. An argument that begins with a dash is tried as an option first, and as a value
 /// only if that fails.
 fn matches(line: &[OsString]) -> Result<ArgMatches, Error> {
-    Args::command().try_get_matches_from(line).or_else(|mut error| {
-        if error.kind() == ErrorKind::MissingRequiredArgument && lacks(&error, "<VALUE>") {
-            let tip = "`-` takes the value from standard input, as in `balsa put KEY - < FILE`".to_owned();
-            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
-        }
-        let lacks_value =
-            matches!(error.get(ContextKind::InvalidValue), Some(ContextValue::String(value)) if value.is_empty());
-        let may_be_value = match error.kind() {
-            // An unknown argument such as `-5` may be a value, but one that resembles an option, such as
-            // `--if-absnt`, is a typo.
-            ErrorKind::UnknownArgument => error.get(ContextKind::SuggestedArg).is_none(),
-            // clap reads the values `-old` and `-headless` as `-o ld` and `-h`, and rejects `--value -5`.
-            ErrorKind::InvalidValue | ErrorKind::DisplayHelp => true,
-            _ => false,
-        };
-        let read = may_be_value.then(|| with_dashes().try_get_matches_from(line).ok()).flatten();
-        // In `--value --ttl=5s`, the value is missing: the option `--ttl=5s` must not be parsed as the value.
-        let value = |read: &ArgMatches| read.subcommand()?.1.get_one::<String>("value").cloned();
-        let is_option = |read: &ArgMatches| value(read).is_some_and(|value| value.starts_with("--"));
-        read.filter(|read| !(lacks_value && is_option(read))).ok_or(error)
-    })
+    let mut error = match Args::command().try_get_matches_from(line) {
+        Ok(matches) => return Ok(matches),
+        Err(error) => error,
+    };
+    if error.kind() == ErrorKind::MissingRequiredArgument && lacks(&error, "<VALUE>") {
+        let tip = "`-` takes the value from standard input, as in `balsa put KEY - < FILE`".to_owned();
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+
+    let may_be_value = match error.kind() {
+        // An unknown argument such as `-5` may be a value, but one that resembles an option, such as
+        // `--if-absnt`, is a typo.
+        ErrorKind::UnknownArgument => error.get(ContextKind::SuggestedArg).is_none(),
+        // clap reads the values `-old` and `-headless` as `-o ld` and `-h`, and rejects `--value -5`.
+        ErrorKind::InvalidValue | ErrorKind::DisplayHelp => true,
+        _ => false,
+    };
+    if !may_be_value {
+        return Err(error);
+    }
+    let Ok(matches) = with_dashes().try_get_matches_from(line) else { return Err(error) };
+
+    // In `--value --ttl=5s`, the value is missing: the option `--ttl=5s` must not be parsed as the value.
+    let lacks_value =
+        matches!(error.get(ContextKind::InvalidValue), Some(ContextValue::String(value)) if value.is_empty());
+    if lacks_value
+        && let Some((_, arguments)) = matches.subcommand()
+        && arguments.get_one::<String>("value").is_some_and(|value| value.starts_with("--"))
+    {
+        return Err(error);
+    }
+    Ok(matches)
 }
 
 /// Returns whether a clap error reports that the required command line argument `argument` is missing.

@@ -35,14 +35,17 @@ pub(in crate::cli) fn hazard(prefix: &str) -> Option<(Hazard, String)> {
 
 /// Returns the warnings about the prefixes on a command line.
 pub(super) fn warnings(mut matches: &ArgMatches) -> Vec<String> {
+    // Descend to the innermost subcommand, which has the arguments.
     let mut command = "";
     while let Some(inner) = matches.subcommand() {
         (command, matches) = inner;
     }
+
     let text = |name| matches.try_get_one::<String>(name).ok().flatten().map(String::as_str);
     let has = |name| matches.try_contains_id(name).unwrap_or(false);
     let prefixes: Vec<&str> = match command {
-        // `apply` rejects them. Allowing an open prefix does not make `*` a wildcard, though.
+        // `apply` rejects these mistakes itself. Allowing an open prefix does not make `*` a wildcard,
+        // though.
         "apply" => Vec::from_iter(text("prefix").filter(|it| it.ends_with('*') && has("allow"))),
         "sync" if matches.get_flag("raw") => Vec::new(),
         "diff" => ["a", "b"]

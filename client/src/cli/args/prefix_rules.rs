@@ -38,12 +38,13 @@ pub enum PrefixCommand {
 pub struct Limit(pub Option<u64>);
 
 fn bytes(text: &str) -> Result<Limit, String> {
-    (text != "none").then(|| size::parse(text)).transpose().map(Limit)
+    if text == "none" { Ok(Limit(None)) } else { Ok(Limit(Some(size::parse(text)?))) }
 }
 
 fn keys(text: &str) -> Result<Limit, &'static str> {
-    (text != "none")
-        .then(|| size::number(text.trim()).ok_or("use a whole number, or `none`"))
-        .transpose()
-        .map(Limit)
+    if text == "none" {
+        return Ok(Limit(None));
+    }
+    let keys = size::number(text.trim()).ok_or("use a whole number, or `none`")?;
+    Ok(Limit(Some(keys)))
 }

@@ -44,33 +44,7 @@ async fn try_role(client: &Client, output: &Output, command: RoleCommand) -> Res
                 .print_response(&roles, || roles.roles.iter().map(role_line).collect::<Vec<_>>().join("\n"));
         }
         RoleCommand::Put { name, allow, member } => {
-            let (Roles { roles }, version) = client.roles_with_version().await?;
-            let known = roles.iter().find(|role| role.role == name);
-            let mut wanted = PutRole { allow, members: member };
-            if let Some(known) = known {
-                if wanted.allow.is_empty() {
-                    wanted.allow.clone_from(&known.allow);
-                }
-                if wanted.members.is_empty() {
-                    wanted.members.clone_from(&known.members);
-                }
-            }
-            let enables = name == ANONYMOUS && !allows_everything(&wanted.allow);
-            let warning = if enables { earlier_credentials(client, &roles).await? } else { None };
-            put_role(client, output, &name, &wanted, &version).await?;
-            if wanted.allow.iter().any(|rule| prefix::hazard(&rule.prefix).is_some()) {
-                how_to_restore(output, &name, known, &wanted);
-            }
-            let before = known.iter().flat_map(|known| &known.members);
-            let removed: Vec<&str> =
-                before.filter(|it| !wanted.members.contains(it)).map(String::as_str).collect();
-            if !removed.is_empty() {
-                output.note(&format!(
-                    "--member replaces all members, so {} lost the role `{name}`; `balsa role add-member` keeps the others",
-                    removed.join(", ")
-                ));
-            }
-            warning.iter().for_each(|warning| output.note(warning));
+            update_role(client, output, &name, PutRole { allow, members: member }).await?;
         }
         RoleCommand::AddMember { name, members } => {
             let (mut role, version) = existing_role(client, &name).await?;
@@ -88,20 +62,66 @@ async fn try_role(client: &Client, output: &Output, command: RoleCommand) -> Res
                     "`{absent}` is not a member of the role `{name}`; `balsa role list` shows its members"
                 )));
             }
+
             role.members.retain(|member| !members.contains(member));
             put_role(client, output, &name, &role, &version).await?;
         }
-        RoleCommand::Delete { name } => {
-            let mut warning = None;
-            if name == ANONYMOUS {
-                warning = earlier_credentials(client, &client.roles().await?.roles).await?;
-            }
-            let response = client.delete_role(&name).await?;
-            output.print_response(&response, || {
-                if response.deleted { "deleted" } else { "was absent" }.to_owned()
-            });
-            warning.iter().for_each(|warning| output.note(warning));
+        RoleCommand::Delete { name } => delete_role(client, output, &name).await?,
+    }
+    Ok(())
+}
+
+/// Runs `role put`, which creates a role or replaces those of its parts that `wanted` has.
+async fn update_role(
+    client: &Client,
+    output: &Output,
+    name: &str,
+    mut wanted: PutRole,
+) -> Result<(), CliError> {
+    let (Roles { roles }, version) = client.roles_with_version().await?;
+    let old = roles.iter().find(|role| role.role == name);
+    if let Some(old) = old {
+        if wanted.allow.is_empty() {
+            wanted.allow.clone_from(&old.allow);
         }
+        if wanted.members.is_empty() {
+            wanted.members.clone_from(&old.members);
+        }
+    }
+
+    let restricts_anonymous = name == ANONYMOUS && !allows_everything(&wanted.allow);
+    let warning = if restricts_anonymous { earlier_credentials(client, &roles).await? } else { None };
+    put_role(client, output, name, &wanted, &version).await?;
+
+    // Point out the effects that the user may not have intended.
+    if wanted.allow.iter().any(|rule| prefix::hazard(&rule.prefix).is_some()) {
+        how_to_restore(output, name, old, &wanted);
+    }
+    let old_members = old.iter().flat_map(|old| &old.members);
+    let removed: Vec<&str> =
+        old_members.filter(|member| !wanted.members.contains(member)).map(String::as_str).collect();
+    if !removed.is_empty() {
+        output.note(&format!(
+            "--member replaces all members, so {} lost the role `{name}`; `balsa role add-member` keeps the others",
+            removed.join(", ")
+        ));
+    }
+    if let Some(warning) = warning {
+        output.note(&warning);
+    }
+    Ok(())
+}
+
+async fn delete_role(client: &Client, output: &Output, name: &str) -> Result<(), CliError> {
+    let mut warning = None;
+    if name == ANONYMOUS {
+        warning = earlier_credentials(client, &client.roles().await?.roles).await?;
+    }
+
+    let response = client.delete_role(name).await?;
+    output.print_response(&response, || if response.deleted { "deleted" } else { "was absent" }.to_owned());
+    if let Some(warning) = warning {
+        output.note(&warning);
     }
     Ok(())
 }
@@ -122,9 +142,10 @@ fn how_to_restore(output: &Output, name: &str, old: Option<&RoleState>, new: &Pu
 
 async fn existing_role(client: &Client, name: &str) -> Result<(PutRole, RolesVersion), CliError> {
     let (Roles { roles }, version) = client.roles_with_version().await?;
-    let known = roles.into_iter().find(|role| role.role == name);
-    let absent = || CliError::Failed(format!("there is no role `{name}`; `balsa role put` creates it"));
-    known.map(|RoleState { allow, members, .. }| (PutRole { allow, members }, version)).ok_or_else(absent)
+    let Some(RoleState { allow, members, .. }) = roles.into_iter().find(|role| role.role == name) else {
+        return Err(CliError::Failed(format!("there is no role `{name}`; `balsa role put` creates it")));
+    };
+    Ok((PutRole { allow, members }, version))
 }
 
 async fn put_role(
@@ -150,6 +171,7 @@ async fn earlier_credentials(client: &Client, roles: &[RoleState]) -> Result<Opt
     if !roles.iter().any(|role| role.role == ANONYMOUS && allows_everything(&role.allow)) {
         return Ok(None);
     }
+
     let tokens = client.tokens().await?.tokens.len();
     let roles = roles.iter().filter(|role| !role.members.is_empty()).count();
     Ok((tokens + roles > 0).then(|| {
@@ -177,11 +199,12 @@ pub(super) async fn token(client: &Client, output: &Output, command: TokenComman
             });
         }
         TokenCommand::New { name, ttl } => {
-            let made = client.new_token(&name, ttl).await?;
-            output.print_response(&made, || made.token.clone());
-            output.note(&format!("this is the only time that token {} is shown", made.id));
-            if client.principals().await.is_ok_and(|all| all.iter().any(|one| one.name == name && one.shared))
-            {
+            let created = client.new_token(&name, ttl).await?;
+            output.print_response(&created, || created.token.clone());
+            output.note(&format!("this is the only time that token {} is shown", created.id));
+
+            let principals = client.principals().await.unwrap_or_default();
+            if principals.iter().any(|principal| principal.name == name && principal.shared) {
                 output.note(
                     "warning: an etcd user has this name, so the token has that user's roles and leases",
                 );
@@ -193,6 +216,7 @@ pub(super) async fn token(client: &Client, output: &Output, command: TokenComman
                 (None, name) => client.revoke_tokens_of(&name.unwrap_or_default()).await?,
             };
             output.print_response(&revoked, || format!("revoked {}", revoked.revoked));
+
             if revoked.revoked == 0 {
                 return Err(CliError::Failed("there was no such token; `balsa token list` shows the IDs, and --name NAME revokes all tokens of a principal".to_owned()));
             }
@@ -221,6 +245,7 @@ pub(super) fn rules(rules: &[Rule]) -> String {
     };
     let rule =
         |rule: &Rule| format!("{}={}", rule.prefix, rule.can.iter().map(right).collect::<Vec<_>>().join(","));
+
     match rules {
         [] => "nothing".to_owned(),
         rules => rules.iter().map(rule).collect::<Vec<_>>().join(" "),

@@ -3,12 +3,14 @@
 use crate::cli::args::{ApplyArgs, Hazard, ImportArgs, prefix};
 use crate::cli::error::CliError;
 use crate::cli::files::line_diff;
-use crate::cli::files::plan::Plan;
+use crate::cli::files::plan::FilePlan;
 use crate::cli::files::source::{Leased, Mode};
 use crate::cli::output::hints::UndoHint;
 use crate::cli::output::{Output, name};
 use crate::cli::process::signals::Signals;
-use crate::cli::requests::batch::{self, Change, Writer, print_applied, print_planned, warn_about_siblings};
+use crate::cli::requests::batch::{
+    Change, TXN_OPS_MAX, Writer, print_applied, print_planned, warn_about_siblings,
+};
 use crate::cli::requests::quota_plan::QuotaPlan;
 use crate::cli::requests::{kept_history, undo_space};
 use crate::{Client, WriteError};
@@ -17,33 +19,25 @@ use balsa_wire::problem::{Code, Outcome};
 use balsa_wire::revisions::Revisions;
 use std::collections::VecDeque;
 
-/// How often a write is repeated because excluded keys have changed.
+/// The maximum number of times that a write is repeated because excluded keys have changed.
 const ATTEMPTS_MAX: u32 = 10;
 
 pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> Result<(), CliError> {
-    let check = |hazards: Vec<(Hazard, String)>| match hazards
-        .iter()
-        .find(|(hazard, _)| !args.allow.contains(hazard))
-    {
-        Some((hazard, why)) => Err(CliError::Usage(format!(
-            "{why}; nothing was written. If that is intended, add --allow {}",
-            name(hazard)
-        ))),
-        None => Ok(()),
-    };
-    check(Vec::from_iter(prefix::hazard(&args.prefix)))?;
+    reject_hazards(prefix::hazard(&args.prefix).as_slice(), &args.allow)?;
     let mode = Mode { hide_values: args.hide_values, ..Mode::APPLY };
-    let plan = Plan::read(client, output, &args.prefix, &args.file, &args.source, mode).await?;
+    let plan = FilePlan::read(client, output, &args.prefix, &args.file, &args.source, mode).await?;
     let writer = Writer::new(client, output, "apply").await?;
     let job = Job { writer, plan: &plan, is_guarded: true, may_split: args.allow.contains(&Hazard::Batches) };
+
+    // The differences are printed even if a check fails, so its error is returned only after them.
     let checked = async {
         if let Some(reviewed) = args.if_revision {
             plan.check_unchanged_since(client, reviewed).await?;
         }
         plan.excluded.check(&plan.changes)?;
-        check(plan.hazards())?;
+        reject_hazards(&plan.hazards(), &args.allow)?;
         match job.check().await {
-            // The job of a pull request previews its changes with a reader's token.
+            // The CI job of a pull request previews its changes with a reader's token.
             Err(error) if args.dry_run && is_denied(&error) => {
                 output.note(&format!("warning: the real run would be denied: {error}"));
                 Ok(VecDeque::new())
@@ -51,21 +45,20 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
             batches => batches,
         }
     };
+    let checked = checked.await;
 
     // A rejection may be due to a wrong prefix or file, whose values do not belong in a log.
-    let checked = checked.await;
     let hide_values = args.hide_values || checked.is_err() || plan.may_lose_secrets;
     if !line_diff::print_changes(output, &plan.changes, &plan.excluded, hide_values) {
         return Err(CliError::Failed("the differences cannot be printed, so nothing was written".to_owned()));
     }
     let batches = checked?;
+
     undo_space::warn_about_changes(client, output, &plan.changes).await;
     if args.dry_run {
-        let (all, deleted) = (plan.changes.len(), plan.deleted().count());
-        output.note(&format!(
-            "nothing was changed; without --dry-run: {} put, {deleted} deleted",
-            all - deleted
-        ));
+        let deleted = plan.deleted().count();
+        let put = plan.changes.len() - deleted;
+        output.note(&format!("nothing was changed; without --dry-run: {put} put, {deleted} deleted"));
         return Ok(());
     }
     job.run(batches).await
@@ -74,10 +67,11 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
 pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -> Result<(), CliError> {
     let leased = if args.skip_leased { Leased::Skipped } else { Leased::Included };
     let mode = Mode { prune: args.prune, leased, hide_values: false };
-    let plan = Plan::read(client, output, &args.prefix, &[args.file], &args.source, mode).await?;
+    let plan = FilePlan::read(client, output, &args.prefix, &[args.file], &args.source, mode).await?;
     plan.warn_about_hazards(output);
     warn_about_siblings(output, &plan.prefix, plan.deleted());
     undo_space::warn_about_changes(client, output, &plan.changes).await;
+
     let job = Job {
         writer: Writer::new(client, output, "import").await?,
         plan: &plan,
@@ -88,7 +82,8 @@ pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -
     if args.dry_run {
         let put = plan.changes.iter().filter(|change| change.new.is_some()).map(|change| change.key.as_str());
         print_planned(output, put, plan.deleted());
-        // Readers have always had this preview.
+
+        // The preview must also work without write permission, so a failed check is only a warning.
         if let Err(error) = keeps_excluded.and(job.check().await) {
             output.note(&format!("warning: the import would fail: {}", output.escaped(&error.to_string())));
         }
@@ -96,11 +91,29 @@ pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -
     }
 
     keeps_excluded?;
+
+    // A single batch is atomic, so only several need a check that prevents a partial import.
     let batches = job.writer.split(&plan.changes);
     if batches.len() > 1 && job.writer.has_bulk {
         job.check().await?;
     }
     job.run(batches).await
+}
+
+/// Fails for the first hazard that is not `allowed`.
+fn reject_hazards(hazards: &[(Hazard, String)], allowed: &[Hazard]) -> Result<(), CliError> {
+    match hazards.iter().find(|(hazard, _)| !allowed.contains(hazard)) {
+        Some((hazard, why)) => Err(CliError::Usage(format!(
+            "{why}; nothing was written. If that is intended, add --allow {}",
+            name(hazard)
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Returns whether a batch was rejected for its size, and has halves that may pass.
+fn needs_split(batch: &[&Change], error: &WriteError) -> bool {
+    error.cause().code() == Some(Code::TooLarge) && batch.len() > 1
 }
 
 fn is_denied(error: &CliError) -> bool {
@@ -110,12 +123,21 @@ fn is_denied(error: &CliError) -> bool {
 /// The writing of a plan's changes.
 struct Job<'a> {
     writer: Writer<'a>,
-    plan: &'a Plan,
+    plan: &'a FilePlan,
     /// Whether any change to an unleased key of the prefix is a conflict, even if the plan does not change
     /// that key.
     is_guarded: bool,
     /// Whether the changes may take several revisions.
     may_split: bool,
+}
+
+/// The part of a job that has been applied.
+struct Progress {
+    revisions: Revisions,
+    /// The number of changes that have been applied.
+    done: usize,
+    /// The total number of changes.
+    all: usize,
 }
 
 impl<'a> Job<'a> {
@@ -125,87 +147,100 @@ impl<'a> Job<'a> {
         if batches.len() > 1 && !self.may_split {
             return Err(self.too_large());
         }
+
         let mut quotas = QuotaPlan::default();
-        for part in &batches {
-            match self.writer.check(part).await {
-                Err(error) if error.cause().code() == Some(Code::TooLarge) && part.len() > 1 => {
-                    if !self.may_split {
-                        return Err(self.too_large());
-                    }
-                }
-                Err(error) if error.outcome() == Outcome::NotApplied => {
-                    return Err(self.explain(part, error.into()));
-                }
-                Err(error) => return Err(CliError::Write(WriteError::NotApplied(error.cause().clone()))),
+        for batch in &batches {
+            match self.writer.dry_run(batch).await {
                 Ok(effects) => quotas.add(&effects)?,
+                // The real run halves such a batch.
+                Err(error) if needs_split(batch, &error) && self.may_split => {}
+                Err(error) if needs_split(batch, &error) => return Err(self.too_large()),
+                Err(error) if error.outcome() == Outcome::NotApplied => {
+                    return Err(self.explain(batch, error.into()));
+                }
+                // A dry run writes nothing, even if its response is lost.
+                Err(error) => return Err(CliError::Write(WriteError::NotApplied(error.cause().clone()))),
             }
         }
         Ok(batches)
     }
 
-    async fn run(&self, mut left: VecDeque<Vec<&Change>>) -> Result<(), CliError> {
+    /// Writes the batches in order. A signal stops the job after the current batch, so that its undo is
+    /// exact.
+    async fn run(&self, mut pending: VecDeque<Vec<&Change>>) -> Result<(), CliError> {
         let Writer { client, output, .. } = self.writer;
-        let undo =
-            UndoHint { all_or_nothing: self.is_guarded, ..UndoHint::new(client, output, &self.plan.prefix) };
-        let all = left.iter().map(Vec::len).sum();
-        let deleted = left.iter().flatten().filter(|change| change.new.is_none()).count();
-        if left.len() > 1 {
+        let all = pending.iter().map(Vec::len).sum();
+        let deleted = pending.iter().flatten().filter(|change| change.new.is_none()).count();
+        if pending.len() > 1 {
             output.note(&format!(
                 "these {all} changes do not fit in one transaction, so they are applied in several batches"
             ));
         }
-        let (mut revisions, mut done, mut signals) = (Revisions::default(), 0, Signals::for_shutdown()?);
-        while let Some(mut part) = left.pop_front() {
-            let (why, is_known) = match signals.finish(self.write(&part, revisions.last())).await {
+
+        let mut progress = Progress { revisions: Revisions::default(), done: 0, all };
+        let mut signals = Signals::for_shutdown()?;
+        while let Some(mut batch) = pending.pop_front() {
+            match signals.finish(self.write(&batch, progress.revisions.last())).await {
                 Some(Ok(revision)) => {
-                    revisions.insert(revision);
-                    done += part.len();
-                    if left.is_empty() || !signals.was_received() {
-                        continue;
+                    progress.revisions.insert(revision);
+                    progress.done += batch.len();
+                    if !pending.is_empty() && signals.was_received() {
+                        return Err(self.stopped(&progress, true, CliError::interrupted()));
                     }
-                    (CliError::interrupted(), true)
                 }
-                Some(Err(CliError::Write(error)))
-                    if error.cause().code() == Some(Code::TooLarge) && part.len() > 1 =>
-                {
+                // A node may have lower limits than the defaults that the batches were made for.
+                Some(Err(CliError::Write(error))) if needs_split(&batch, &error) => {
                     if !self.may_split {
                         return Err(self.too_large());
                     }
-                    left.push_front(part.split_off(part.len() / 2));
-                    left.push_front(part);
-                    continue;
+                    pending.push_front(batch.split_off(batch.len() / 2));
+                    pending.push_front(batch);
                 }
                 Some(Err(error)) => {
-                    let is_known =
-                        !matches!(&error, CliError::Write(error) if error.outcome() != Outcome::NotApplied);
-                    (self.explain(&part, error), is_known)
+                    let is_in_doubt =
+                        matches!(&error, CliError::Write(error) if error.outcome() != Outcome::NotApplied);
+                    return Err(self.stopped(&progress, !is_in_doubt, self.explain(&batch, error)));
                 }
-                None => (CliError::Indeterminate(Box::new(CliError::interrupted())), false),
-            };
-            undo.print_for_part(&revisions, is_known);
-            if done == 0 {
-                return Err(why);
+                None => {
+                    let why = CliError::Indeterminate(Box::new(CliError::interrupted()));
+                    return Err(self.stopped(&progress, false, why));
+                }
             }
-
-            // The outcome of one batch is not that of the command.
-            let why = match why {
-                CliError::Write(error) if is_known => error.cause().to_string(),
-                other => other.to_string(),
-            };
-            return Err(CliError::PartiallyApplied { done, all, why });
         }
-        print_applied(output, all - deleted, deleted, &revisions);
-        undo.print("to undo this", &revisions);
+
+        let revisions = &progress.revisions;
+        print_applied(output, all - deleted, deleted, revisions);
+        self.undo_hint().print("to undo this", revisions);
         if !revisions.is_empty() {
             kept_history::warn_about_overflow(client, output, &self.plan.prefix).await;
         }
-        self.check_afterwards(&revisions).await
+        self.check_afterwards(revisions).await
+    }
+
+    /// Reports a job that ended early. `is_known` is false if one more batch may have been applied.
+    fn stopped(&self, progress: &Progress, is_known: bool, why: CliError) -> CliError {
+        self.undo_hint().print_for_part(&progress.revisions, is_known);
+        if progress.done == 0 {
+            return why;
+        }
+
+        // The message drops "not applied", because the outcome of one batch is not that of the command.
+        let why = match why {
+            CliError::Write(error) if is_known => error.cause().to_string(),
+            other => other.to_string(),
+        };
+        CliError::PartiallyApplied { done: progress.done, all: progress.all, why }
+    }
+
+    fn undo_hint(&self) -> UndoHint<'_> {
+        let Writer { client, output, .. } = self.writer;
+        UndoHint { all_or_nothing: self.is_guarded, ..UndoHint::new(client, output, &self.plan.prefix) }
     }
 
     /// Names the key that an error is about. The node names it only by its position.
-    fn explain(&self, part: &[&Change], error: CliError) -> CliError {
+    fn explain(&self, batch: &[&Change], error: CliError) -> CliError {
         let at = error.problem().and_then(|problem| problem.path.as_ref()?.split('/').nth(2)?.parse().ok());
-        if let Some(change) = at.and_then(|at: usize| part.get(at)) {
+        if let Some(change) = at.and_then(|at: usize| batch.get(at)) {
             let output = self.writer.output;
             output.note(&format!("the key `{}` cannot be written", output.escaped(&change.key)));
         }
@@ -213,59 +248,77 @@ impl<'a> Job<'a> {
     }
 
     /// Writes one batch, and returns its revision. `previous` is the revision of the batch before it.
-    async fn write(&self, part: &[&Change], previous: Option<u64>) -> Result<u64, CliError> {
-        let Job { writer, plan, is_guarded, .. } = self;
+    async fn write(&self, batch: &[&Change], previous: Option<u64>) -> Result<u64, CliError> {
+        let Job { writer, plan, .. } = self;
+
+        // After the first batch, the keys differ from the plan because of this job's own writes.
+        let expects_plan = self.is_guarded && previous.is_none();
         let written = if writer.has_bulk {
-            let unchanged = |since| is_guarded.then(|| Unchanged { prefix: plan.prefix.clone(), since });
-            let mut written = writer.bulk(part, unchanged(previous.unwrap_or(plan.revision))).await;
-            // The cluster's condition includes the excluded keys. If only they have changed, it is repeated
-            // with a newer revision. The last attempt relies on `check_afterwards` instead, so that a busy
-            // neighbour cannot prevent the write.
-            for attempt in 1..=ATTEMPTS_MAX {
-                if !matches!(written, Ok(None)) || !is_guarded || plan.excluded.is_empty() {
-                    break;
-                }
-                let now = writer
-                    .client
-                    .range()
-                    .prefix(&plan.prefix)
-                    .keys_only()
-                    .limit(1)
-                    .page()
-                    .await?
-                    .map_or(0, |page| page.revision);
-                if previous.is_none() && plan.first_changed_key(writer.client, Some(now)).await?.is_some() {
-                    break;
-                }
-                written = writer.bulk(part, unchanged(now).filter(|_| attempt < ATTEMPTS_MAX)).await;
-            }
-            written
-        } else if *is_guarded && previous.is_none() {
-            if let Some(key) = self.plan.first_changed_key(self.writer.client, None).await? {
+            self.write_bulk(batch, previous).await?
+        } else if expects_plan {
+            // A transaction checks only some keys, and misses those that others create, so compare them all
+            // first.
+            if let Some(key) = plan.first_changed_key(writer.client, None).await? {
                 return Err(self.conflict(Some(key)));
             }
-            writer.transact(part, &plan.unleased).await
+            writer.transact(batch, &plan.unleased).await?
         } else {
-            writer.small(part).await
+            writer.write_without_bulk(batch).await?
         };
-        match written? {
+
+        match written {
             Some(revision) => Ok(revision),
-            None if *is_guarded && previous.is_none() => {
-                Err(self.conflict(self.plan.first_changed_key(self.writer.client, None).await.ok().flatten()))
+            None if expects_plan => {
+                let key = plan.first_changed_key(writer.client, None).await.ok().flatten();
+                Err(self.conflict(key))
             }
             None => Err(self.conflict(None)),
         }
     }
 
+    /// Writes one batch as a bulk write. Returns its revision, or `None` on a conflict.
+    async fn write_bulk(&self, batch: &[&Change], previous: Option<u64>) -> Result<Option<u64>, CliError> {
+        let Job { writer, plan, .. } = self;
+        let unchanged = |since| self.is_guarded.then(|| Unchanged { prefix: plan.prefix.clone(), since });
+        let mut written = writer.bulk(batch, unchanged(previous.unwrap_or(plan.revision))).await?;
+        if !self.is_guarded || plan.excluded.is_empty() {
+            return Ok(written);
+        }
+
+        // The cluster's condition includes the excluded keys. If only they have changed, the write is
+        // repeated with a newer revision.
+        for attempt in 1..=ATTEMPTS_MAX {
+            if written.is_some() {
+                break;
+            }
+
+            let page = writer.client.range().prefix(&plan.prefix).keys_only().limit(1).page().await?;
+            let newest = page.map_or(0, |page| page.revision);
+            if previous.is_none() && plan.first_changed_key(writer.client, Some(newest)).await?.is_some() {
+                break;
+            }
+
+            // The last attempt relies on `check_afterwards`, so that a busy neighbour cannot prevent the
+            // write.
+            let condition = if attempt < ATTEMPTS_MAX { unchanged(newest) } else { None };
+            written = writer.bulk(batch, condition).await?;
+        }
+        Ok(written)
+    }
+
     /// Reports a concurrent write that the conditions of a transaction could not cover.
     async fn check_afterwards(&self, revisions: &Revisions) -> Result<(), CliError> {
-        let before = revisions.ranges().first().map(|first| first.start() - 1);
-        if self.writer.has_bulk && self.plan.excluded.is_empty()
-            || !self.is_guarded
-            || before.is_none_or(|before| before == self.plan.revision)
-        {
+        let was_fully_covered = self.writer.has_bulk && self.plan.excluded.is_empty();
+        if was_fully_covered || !self.is_guarded {
             return Ok(());
         }
+
+        // Another write can only have happened between the read and the first batch if a revision lies there.
+        let before = revisions.ranges().first().map(|first| first.start() - 1);
+        if before.is_none_or(|before| before == self.plan.revision) {
+            return Ok(());
+        }
+
         let why = match self.plan.first_changed_key(self.writer.client, before).await {
             Ok(None) => return Ok(()),
             Ok(Some(key)) => format!("somebody else changed `{key}` at the same time"),
@@ -288,7 +341,7 @@ impl<'a> Job<'a> {
             format!(
                 "which holds {} changes or about 1 MiB below feature level {level}. Once all nodes are upgraded, run `balsa \
                  feature-level {level}`, which rules out a rollback to 0.3",
-                batch::TXN_OPS_MAX,
+                TXN_OPS_MAX,
                 level = bulk::FEATURE_LEVEL
             )
         };

@@ -32,6 +32,7 @@ pub(super) fn check(args: &BackupArgs) -> Result<(), CliError> {
     if !args.takes_backup() {
         return Ok(());
     }
+
     if args.file.to_str().is_some_and(Location::is_url) && !args.file.exists() {
         let why = "cannot write a backup to a URL; let the nodes upload backups with `balsa-node serve --backup-to URL`, or \
                    pipe one to an upload tool, as in `balsa backup - | aws s3 cp - URL`";
@@ -42,6 +43,7 @@ pub(super) fn check(args: &BackupArgs) -> Result<(), CliError> {
                    `balsa backup - | age --encrypt --identity KEY`";
         return Err(CliError::Usage(why.to_owned()));
     }
+
     if is_stdout(&args.file) {
         crate::check_backup_stdout().map_err(|why| CliError::Usage(why.to_owned()))
     } else {
@@ -53,6 +55,7 @@ pub(super) fn check(args: &BackupArgs) -> Result<(), CliError> {
 pub(super) async fn take(client: &Client, output: &Output, args: &BackupArgs) -> Result<(), CliError> {
     let mut target = Target::open(&args.file, output)?;
     let shows_progress = output.stderr_is_terminal() && !args.quiet;
+
     let mut attempts = 1;
     let summary = loop {
         let backup = client.backup().await.map_err(CliError::Backup)?;
@@ -69,8 +72,11 @@ pub(super) async fn take(client: &Client, output: &Output, args: &BackupArgs) ->
             received => break received?,
         }
     };
+
     let is_stdout = target.is_stdout();
     target.finish()?;
+
+    // If standard output carries the backup, the summary must not follow it there.
     if !args.quiet && !is_stdout {
         output.backup_taken(&summary);
     } else if !args.quiet && output.has_notes() {

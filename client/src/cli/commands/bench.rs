@@ -9,12 +9,14 @@ use balsa_wire::address;
 /// Runs the benchmark and prints its report. Returns an error if any request failed.
 pub(super) async fn run(endpoints: &[&str], args: BenchArgs, output: &Output) -> Result<(), CliError> {
     let baseline = if args.baseline {
-        let own = std::env::current_exe();
-        let own = own.map_err(|error| CliError::Failed(format!("cannot find this program: {error}")))?;
-        Some(Baseline::start(&own)?)
+        let binary = std::env::current_exe();
+        let binary =
+            binary.map_err(|error| CliError::Failed(format!("cannot find this program: {error}")))?;
+        Some(Baseline::start(&binary)?)
     } else {
         None
     };
+
     let mut targets: Vec<Target> = baseline.iter().map(Target::from).collect();
     targets.push(Target {
         kind: Kind::Balsa,
@@ -27,6 +29,7 @@ pub(super) async fn run(endpoints: &[&str], args: BenchArgs, output: &Output) ->
         let urls: Vec<&str> = args.etcd.iter().map(String::as_str).collect();
         targets.push(Target { kind: Kind::Etcd, endpoints: addresses(&urls)?, pids: args.etcd_pid });
     }
+
     let mut plan = Plan::new(targets);
     let ops = if args.op.is_empty() { vec![Op::Put, Op::Get] } else { args.op };
     let loads = args.connections.iter().flat_map(|count| ops.iter().map(|op| (*op, *count)));
@@ -36,19 +39,21 @@ pub(super) async fn run(endpoints: &[&str], args: BenchArgs, output: &Output) ->
     plan.duration = args.duration;
     plan.keys = args.keys;
     plan.value_bytes = args.value_bytes;
-    let tells = args.rounds > 1 && output.format() == Format::Text && output.stderr_is_terminal();
-    if tells {
+
+    let shows_rounds = args.rounds > 1 && output.format() == Format::Text && output.stderr_is_terminal();
+    if shows_rounds {
         output.to_stderr(HEADING);
     }
-    let beside = output.clone();
+    let progress = output.clone();
     let running = tokio::task::spawn_blocking(move || {
         bench::run(&plan, |figures| {
-            if tells {
-                beside.to_stderr(&figures.to_string());
+            if shows_rounds {
+                progress.to_stderr(&figures.to_string());
             }
         })
     });
     let report = running.await.map_err(|error| CliError::Failed(error.to_string()))??;
+
     drop(baseline);
     output.bench(&report);
     match report.errors() {

@@ -17,6 +17,7 @@ pub(super) fn run(
 ) -> Result<(), CliError> {
     let history = json_lines::read(&input::text(file)?)
         .map_err(|error| CliError::Usage(format!("{}: {error}", file.display())))?;
+
     match check(&history) {
         Verdict::Linearizable { how, operations } => {
             let how = match how {
@@ -29,20 +30,25 @@ pub(super) fn run(
         }
         Verdict::Undecided(why) => Err(CliError::Usage(format!("undecided: {why}"))),
         Verdict::Violation(violation) => {
-            let draw = |out: Option<&Path>, picture: &dyn Fn() -> String| match out {
-                None => Ok(()),
-                Some(out) if out.as_os_str() == "-" => {
-                    output.bytes(picture().as_bytes());
-                    Ok(())
-                }
-                Some(out) => std::fs::write(out, picture())
-                    .map_err(|error| CliError::Usage(format!("cannot write {}: {error}", out.display()))),
-            };
-            draw(html, &|| picture::html(&history, &violation))?;
-            draw(svg, &|| picture::svg_file(&history, &violation))?;
+            if let Some(path) = html {
+                write_diagram(output, path, &picture::html(&history, &violation))?;
+            }
+            if let Some(path) = svg {
+                write_diagram(output, path, &picture::svg_file(&history, &violation))?;
+            }
             Err(CliError::Failed(format!("not linearizable: {}", violation.why)))
         }
     }
+}
+
+/// Writes a diagram to a file, or to standard output if the path is `-`.
+fn write_diagram(output: &Output, path: &Path, diagram: &str) -> Result<(), CliError> {
+    if path.as_os_str() == "-" {
+        output.bytes(diagram.as_bytes());
+        return Ok(());
+    }
+    std::fs::write(path, diagram)
+        .map_err(|error| CliError::Usage(format!("cannot write {}: {error}", path.display())))
 }
 
 #[cfg(test)]

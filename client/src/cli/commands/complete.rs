@@ -45,8 +45,8 @@ const KEY_COMMANDS: [(&[&str], usize); 3] = [
 
 pub(super) async fn names(client: &Client, output: &Output, words: &[String]) {
     let Some((last, before)) = words.split_last() else { return };
-    let asked = tokio::time::timeout(TIMEOUT, candidates(client, before, last));
-    for name in asked.await.ok().flatten().unwrap_or_default() {
+    let fetched = tokio::time::timeout(TIMEOUT, candidates(client, before, last));
+    for name in fetched.await.ok().flatten().unwrap_or_default() {
         // Completions are printed one per line, so names with control characters are skipped.
         if !name.contains(char::is_control) && !output.line(&name) {
             return;
@@ -54,32 +54,31 @@ pub(super) async fn names(client: &Client, output: &Output, words: &[String]) {
     }
 }
 
+/// Returns the completions of the word `last`, or `None` if it is no name or the cluster does not respond.
 async fn candidates(client: &Client, before: &[String], last: &str) -> Option<Vec<String>> {
     if before.last().is_some_and(|option| option == "--slot") {
-        let seen = client.status().await.ok()?;
-        return Some(seen.members.iter().map(|member| member.slot.to_string()).collect());
+        let status = client.status().await.ok()?;
+        return Some(status.members.iter().map(|member| member.slot.to_string()).collect());
     }
-    if last.starts_with('-') || before.last().is_some_and(|word| word.starts_with('-') && word != "--prefix")
-    {
+    let follows_flag = before.last().is_some_and(|word| word.starts_with('-') && word != "--prefix");
+    if last.starts_with('-') || follows_flag {
         return None;
     }
-    let is_value = |at: usize| at > 0 && GLOBAL_VALUE_FLAGS.contains(&before[at - 1].as_str());
-    let mut given = before.iter().enumerate().filter(|(at, word)| !word.starts_with('-') && !is_value(*at));
-    let command = given.next()?.1.as_str();
+
+    // The first positional word is the command, which decides what the others are.
+    let is_flag_value = |at: usize| at > 0 && GLOBAL_VALUE_FLAGS.contains(&before[at - 1].as_str());
+    let mut positional =
+        before.iter().enumerate().filter(|(at, word)| !word.starts_with('-') && !is_flag_value(*at));
+    let command = positional.next()?.1.as_str();
     if matches!(command, "lock" | "unlock" | "locks") {
-        return Some(
-            super::lock_admin::read(client, last)
-                .await
-                .ok()?
-                .into_iter()
-                .map(|lock| lock.held.name)
-                .collect(),
-        );
+        let locks = super::lock_admin::read(client, last).await.ok()?;
+        return Some(locks.into_iter().map(|lock| lock.held.name).collect());
     }
-    let keys = KEY_COMMANDS.iter().find(|(commands, _)| commands.contains(&command))?.1;
-    if given.count() >= keys {
+    let keys_max = KEY_COMMANDS.iter().find(|(commands, _)| commands.contains(&command))?.1;
+    if positional.count() >= keys_max {
         return None;
     }
+
     let mut request = client.range().prefix(last).keys_only().stale().limit(NAMES_MAX);
     let page = request.level(DELIMITER).await.ok()??;
     let folders = page.folders.into_iter().map(|folder| folder.folder);

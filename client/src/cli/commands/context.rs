@@ -17,37 +17,29 @@ pub(super) async fn run(
     timeout: Duration,
 ) -> Result<(), CliError> {
     let mut all = Contexts::load()?;
-    let done = match command {
+    let receipt = match command {
         ContextCommand::List => {
             list(output, &all);
             return Ok(());
         }
         ContextCommand::Add { name, ca, token_file, cluster } => {
-            if name.is_empty()
-                || name.starts_with('-')
-                || !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
-            {
-                return Err(CliError::Usage(
-                    "the name of a context consists of letters, digits, `-`, `_` and `.`".to_owned(),
-                ));
-            }
-            if all.contexts.contains_key(&name) {
-                return Err(CliError::Usage(format!(
-                    "the context `{name}` exists; first run `balsa context remove {name}`"
-                )));
-            }
-            let (ca, token_file) = (absolute(ca, "BALSA_CA")?, absolute(token_file, "BALSA_TOKEN_FILE")?);
+            check_new_name(&all, &name)?;
+            let ca = absolute(ca, "BALSA_CA")?;
+            let token_file = absolute(token_file, "BALSA_TOKEN_FILE")?;
             let mut context = Context { endpoints: endpoints.to_owned(), ca, token_file, cluster };
+
+            // Building a client validates the settings, even if the cluster is not contacted.
             context.builder()?.build().map_err(|error| CliError::Usage(error.to_string()))?;
             if context.cluster.is_none() {
                 context.cluster = Some(cluster_of(&context, timeout).await?);
             }
-            let done = format!(
+
+            let receipt = format!(
                 "added {name} for cluster {}; select it with --context {name}, or with `balsa context use {name}`",
                 context.cluster.as_deref().unwrap_or_default()
             );
             all.contexts.insert(name, context);
-            done
+            receipt
         }
         ContextCommand::Use { name: Some(name), .. } => {
             all.get(&name)?;
@@ -72,8 +64,24 @@ pub(super) async fn run(
             format!("removed {name}")
         }
     };
+
     all.save()?;
-    output.print_receipt(&all, || done);
+    output.print_receipt(&all, || receipt);
+    Ok(())
+}
+
+fn check_new_name(all: &Contexts, name: &str) -> Result<(), CliError> {
+    let has_valid_characters = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    if name.is_empty() || name.starts_with('-') || !has_valid_characters {
+        return Err(CliError::Usage(
+            "the name of a context consists of letters, digits, `-`, `_` and `.`".to_owned(),
+        ));
+    }
+    if all.contexts.contains_key(name) {
+        return Err(CliError::Usage(format!(
+            "the context `{name}` exists; first run `balsa context remove {name}`"
+        )));
+    }
     Ok(())
 }
 
@@ -92,7 +100,7 @@ fn list(output: &Output, all: &Contexts) {
 fn absolute(given: Option<String>, variable: &str) -> Result<Option<String>, CliError> {
     let Some(file) = given.or_else(|| set_variable(variable)) else { return Ok(None) };
     let path = std::path::absolute(&file).ok().filter(|path| Path::is_file(path));
-    // The text is not quoted, because it may be the secret itself.
+    // The message does not quote the text, because it may be the secret itself.
     let missing = || {
         CliError::Usage(format!(
             "a context keeps {variable} as the name of a file, and there is no such file"

@@ -7,7 +7,7 @@ use crate::cli::connection::context_file;
 use crate::cli::error::CliError;
 use crate::cli::files::exclude::Exclusions;
 use crate::cli::files::line_diff;
-use crate::cli::files::plan::Plan;
+use crate::cli::files::plan::FilePlan;
 use crate::cli::files::source::Mode;
 use crate::cli::output::Output;
 use crate::cli::requests::keys::{self, Items};
@@ -35,7 +35,7 @@ pub(super) async fn run(client: &Client, output: &Output, args: DiffArgs) -> Res
 /// Prints the changes that `balsa apply` would make.
 async fn with_files(client: &Client, output: &Output, args: &DiffArgs) -> Result<bool, CliError> {
     let mode = Mode { hide_values: args.hide_values, ..Mode::APPLY };
-    let plan = Plan::read(client, output, &args.a, &args.file, &args.source, mode).await?;
+    let plan = FilePlan::read(client, output, &args.a, &args.file, &args.source, mode).await?;
     plan.warn_about_hazards(output);
     if let Err(error) = plan.excluded.check(&plan.changes) {
         output.note(&format!("warning: `balsa apply` would fail: {}", output.escaped(&error.to_string())));
@@ -63,17 +63,23 @@ async fn with_cluster(
     if let Some(mismatch) = identity::mismatch(&other).await {
         return Err(CliError::Usage(format!("--against: {mismatch}")));
     }
-    let (own_id, other_id) = (client.status().await?.cluster, other.status().await?.cluster);
+
+    // Comparing keys with themselves would falsely confirm that two clusters are equal.
+    let own_id = client.status().await?.cluster;
+    let other_id = other.status().await?.cluster;
     let other_name = args.b.as_deref().unwrap_or(&args.a);
     if own_id == other_id && other_name == args.a && args.revision.is_none() {
         return Err(CliError::Usage(
             "both sides are the same cluster; check --context and BALSA_ENDPOINTS".to_owned(),
         ));
     }
+
     let [mut own, mut theirs] = read_sides([client, &other], output, args).await?;
     let leased = own.iter().chain(&theirs).filter(|(_, item)| item.lease.is_some());
     let leased: BTreeSet<String> = leased.map(|(name, _)| name.clone()).collect();
     output.warn_about(leased.iter(), "not compared, because of a TTL or lease");
+
+    // Name the keys of both sides as they are named in this cluster.
     for side in [&mut own, &mut theirs] {
         let compared = std::mem::take(side).into_iter().filter(|(name, _)| !leased.contains(name));
         *side = compared.map(|(name, item)| (format!("{}{name}", args.a), item)).collect();
@@ -84,6 +90,7 @@ async fn with_cluster(
     Ok(!changes.is_empty())
 }
 
+/// Prints the differences between two keys or folders of this cluster, or two revisions of one.
 async fn with_keys(client: &Client, output: &Output, args: &DiffArgs) -> Result<bool, CliError> {
     let [old, new] = read_sides([client, client], output, args).await?;
     let other = args.b.as_deref().unwrap_or(&args.a);
@@ -112,19 +119,24 @@ fn exclusions(args: &DiffArgs) -> Result<Exclusions, CliError> {
     Exclusions::new(&args.a, &Vec::from_iter(below_a.chain(typed.iter().cloned())))
 }
 
+/// Reads A with the first client and B with the second, without the excluded keys.
 async fn read_sides(clients: [&Client; 2], output: &Output, args: &DiffArgs) -> Result<[Items; 2], CliError> {
     let other = args.b.as_deref().unwrap_or(&args.a);
     if args.a.ends_with(DELIMITER) != other.ends_with(DELIMITER) {
         return Err(CliError::Usage("a key and a folder cannot be compared".to_owned()));
     }
+
     let at = revisions::resolve_if_given(clients[0], output, args.revision, &args.a).await?;
     let mut sides = [read_side(clients[0], &args.a, at).await?, read_side(clients[1], other, None).await?];
     if sides.iter().all(Items::is_empty) {
         output.note("warning: neither side has such a key; the name of a folder ends with a slash");
     }
+
     for prefix in [&args.a, other] {
         let excluded = Exclusions::new(prefix, &args.source.exclude)?;
-        sides.iter_mut().for_each(|side| side.retain(|name, _| !excluded.covers_name(name)));
+        for side in &mut sides {
+            side.retain(|name, _| !excluded.covers_name(name));
+        }
     }
     Ok(sides)
 }
@@ -132,9 +144,13 @@ async fn read_sides(clients: [&Client; 2], output: &Output, args: &DiffArgs) -> 
 /// Reads a single key, or all keys in a folder. The map's keys are relative to `name`.
 async fn read_side(client: &Client, name: &str, revision: Option<u64>) -> Result<Items, CliError> {
     if !name.ends_with(DELIMITER) {
-        let request = revision.into_iter().fold(client.get(name), |get, at| get.at_revision(at));
+        let mut request = client.get(name);
+        if let Some(revision) = revision {
+            request = request.at_revision(revision);
+        }
         return Ok(request.await?.into_iter().map(|item| (String::new(), item)).collect());
     }
+
     let (items, _) = keys::read(client, name, revision).await?;
     Ok(items.into_iter().map(|(key, item)| (key[name.len()..].to_owned(), item)).collect())
 }

@@ -1,6 +1,7 @@
 //! `balsa edit`: opens a value in the user's editor, and writes it back with compare-and-swap.
 
 use crate::Client;
+use crate::cli::connection;
 use crate::cli::error::CliError;
 use crate::cli::files::value;
 use crate::cli::output::Output;
@@ -22,6 +23,7 @@ pub(super) async fn edit(client: &Client, output: &Output, key: String) -> Resul
         let why = "the value is not text; use `balsa get --raw` and `balsa put --content-type`";
         return Err(CliError::Usage(why.to_owned()));
     }
+
     // Values stored as plain text and JSON strings are both edited as text, and keep their content type.
     let text = before.as_ref().and_then(|item| item.json::<String>().ok());
     let mut draft = Draft::new(if text.is_some() { "value.txt" } else { "value.json" })?;
@@ -32,6 +34,8 @@ pub(super) async fn edit(client: &Client, output: &Output, key: String) -> Resul
             edit_json(&mut draft, output, json.map_or("", RawValue::get))
         }
     };
+
+    // After a failure, the draft is kept unless it has none of the user's work.
     let new = match edited {
         Ok(Some(new)) => new,
         Ok(None) => return Ok(()),
@@ -40,6 +44,7 @@ pub(super) async fn edit(client: &Client, output: &Output, key: String) -> Resul
             return Err(CliError::Failed(format!("{why}; what you wrote is in {}", draft.keep().display())));
         }
     };
+
     let content_type = before.as_ref().and_then(|item| item.content_type.clone());
     let new = Item { content_type, ..value::json_item(key.clone(), new) };
     match batch::replace(client, output, before.as_ref(), new).await {
@@ -74,6 +79,7 @@ fn edit_text(draft: &mut Draft, output: &Output, old: &str) -> Result<Option<Box
 fn edit_json(draft: &mut Draft, output: &Output, old: &str) -> Result<Option<Box<RawValue>>, CliError> {
     let offered = if old.is_empty() { String::new() } else { pretty(old, JsonStyle::File) + "\n" };
     draft.offer(&offered)?;
+
     let mut rejected = None;
     loop {
         draft.open_editor()?;
@@ -81,10 +87,13 @@ fn edit_json(draft: &mut Draft, output: &Output, old: &str) -> Result<Option<Box
         if is_cancelled(output, &offered, &text) {
             return Ok(None);
         }
+
         let why = match checked(&text, old) {
             Ok(new) => return Ok(Some(new)),
             Err(error) => format!("this is not valid JSON: {error}"),
         };
+
+        // Saving the same invalid text twice ends the edit, so that the user is not trapped in the editor.
         if rejected.as_ref() == Some(&text) {
             return Err(CliError::Failed(why));
         }
@@ -119,7 +128,7 @@ fn checked(text: &str, old: &str) -> Result<Box<RawValue>, serde_json::Error> {
 
 /// The temporary file that the editor opens. It is deleted on drop, unless [`Draft::keep`] is called.
 struct Draft {
-    folder: TempDir,
+    directory: TempDir,
     path: PathBuf,
     /// The text that the file had before the editor first opened it.
     offered: String,
@@ -127,10 +136,10 @@ struct Draft {
 
 impl Draft {
     fn new(name: &str) -> Result<Draft, CliError> {
-        let folder = tempfile::Builder::new().prefix("balsa-edit-").tempdir();
-        let folder = folder
+        let directory = tempfile::Builder::new().prefix("balsa-edit-").tempdir();
+        let directory = directory
             .map_err(|error| CliError::Failed(format!("cannot make a file for the editor: {error}")))?;
-        Ok(Draft { path: folder.path().join(name), folder, offered: String::new() })
+        Ok(Draft { path: directory.path().join(name), directory, offered: String::new() })
     }
 
     fn offer(&mut self, text: &str) -> Result<(), CliError> {
@@ -155,10 +164,12 @@ impl Draft {
     fn open_editor(&self) -> Result<(), CliError> {
         let set = |name| std::env::var(name).ok().filter(|editor| !editor.trim().is_empty());
         let editor = set("VISUAL").or_else(|| set("EDITOR")).unwrap_or_else(|| "vi".to_owned());
+
+        // The variable may include arguments, as in `code --wait`, so a shell runs it.
         let mut command = Command::new("sh");
-        crate::cli::connection::pass_to(
-            command.arg("-c").arg(format!("{editor} \"$1\"")).arg("sh").arg(&self.path),
-        );
+        command.arg("-c").arg(format!("{editor} \"$1\"")).arg("sh").arg(&self.path);
+        connection::pass_to(&mut command);
+
         match command.status() {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(CliError::Failed(format!("the editor `{editor}` failed ({status})"))),
@@ -168,7 +179,7 @@ impl Draft {
 
     /// Keeps the temporary file on disk and returns its path.
     fn keep(self) -> PathBuf {
-        let _ = self.folder.keep();
+        let _ = self.directory.keep();
         self.path
     }
 }

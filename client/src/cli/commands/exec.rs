@@ -32,6 +32,7 @@ const MIRROR_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn run(client: &Client, output: &Output, args: &ExecArgs) -> Result<u8, CliError> {
     let cache = args.cache.as_deref().map(|path| Cache::new(path, &args.prefixes));
     let exec = Exec { client, output, args, cache };
+
     // Without handlers, a signal cannot get lost before the command takes over. Only PID 1 needs them.
     if !args.restart && !rustix::process::getpid().is_init() {
         return Err(exec.replace_process(&exec.first_environment().await?));
@@ -121,8 +122,8 @@ impl Exec<'_> {
         let mut log = StateLog::default();
         loop {
             changed.notified().await;
-            let share = f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX);
-            sleep(SETTLE_TIME + self.args.splay.mul_f64(share)).await;
+            let fraction = f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX);
+            sleep(SETTLE_TIME + self.args.splay.mul_f64(fraction)).await;
 
             // The mirrors may be at different revisions, so the keys are read again.
             match self.read(Some(current)).await {
@@ -138,6 +139,8 @@ impl Exec<'_> {
                 }
                 Err(error) => {
                     log.failure(self.output, "the command keeps its variables", &error);
+
+                    // Unusable keys stay so until they change, but a failed read must be retried.
                     if matches!(error, CliError::Read(_)) {
                         connection::adopt_accepted_cluster();
                         changed.notify_one();

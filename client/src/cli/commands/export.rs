@@ -20,7 +20,8 @@ use tokio::io::AsyncReadExt as _;
 
 pub(super) async fn export(client: &Client, output: &Output, args: ExportArgs) -> Result<(), CliError> {
     let at = revisions::resolve_if_given(client, output, args.revision, &args.prefix).await?;
-    save(output, keys::read(client, &args.prefix, at).await?.0, args)
+    let (items, _) = keys::read(client, &args.prefix, at).await?;
+    save(output, items, args)
 }
 
 /// Exports keys from a backup. Only `balsa-node` knows its format.
@@ -30,25 +31,21 @@ pub(super) async fn export_backup(output: &Output, args: ExportArgs) -> Result<(
         CliError::Failed(format!("cannot read the backup with {}: {error}", binary.display()))
     };
     let mut signals = Signals::for_shutdown()?;
+
     // The container image has no directory for temporary files, and must be able to export a member's
     // set-aside data.
     let data_directory = args.from.as_ref().map(Path::new).filter(|from| from.join("identity.json").exists());
     let scratch = data_directory
         .map_or_else(tempfile::tempdir, tempfile::tempdir_in)
         .map_err(|error| failed(&error))?;
-    let mut command = tokio::process::Command::new(&binary);
-    command.args(["export", "--scratch"]).arg(scratch.path());
-    command
-        .args(args.revision.map(|at| format!("--at={at}")))
-        .args(args.cluster.iter().flat_map(|id| ["--cluster", id]));
-    command.envs(args.backup_key.iter().map(|file| ("BALSA_BACKUP_KEY", file)));
-    // In its own process group, the child outlives a signal that kills this process, and deletes the
-    // decrypted copy.
-    command.arg("--").args(&args.from).arg(&args.prefix).stdout(Stdio::piped()).process_group(0);
+
+    let mut command = export_command(&binary, scratch.path(), &args);
     let mut child = command.spawn().map_err(|error| {
         failed(&format!("cannot run it ({error}); install it next to balsa or on the PATH"))
     })?;
-    let (mut stdout, mut printed) = (child.stdout.take().ok_or_else(|| failed(&"no output"))?, Vec::new());
+    let mut stdout = child.stdout.take().ok_or_else(|| failed(&"no output"))?;
+
+    let mut printed = Vec::new();
     tokio::select! {
         read = stdout.read_to_end(&mut printed) => read.map_err(|error| failed(&error))?,
         _ = signals.recv() => {
@@ -60,17 +57,42 @@ pub(super) async fn export_backup(output: &Output, args: ExportArgs) -> Result<(
     if !child.wait().await.map_err(|error| failed(&error))?.success() {
         return Err(CliError::Failed("nothing was exported".to_owned()));
     }
+
     let items = serde_json::Deserializer::from_slice(&printed).into_iter::<Item>();
     let found: Result<_, _> = items.map(|item| item.map(|item| (item.key.clone(), item))).collect();
     save(output, found.map_err(|error| failed(&error))?, args)
 }
 
+/// Returns the `balsa-node` command that prints the items of a backup.
+fn export_command(binary: &Path, scratch: &Path, args: &ExportArgs) -> tokio::process::Command {
+    let mut command = tokio::process::Command::new(binary);
+    command.args(["export", "--scratch"]).arg(scratch);
+    if let Some(at) = args.revision {
+        command.arg(format!("--at={at}"));
+    }
+    if let Some(id) = &args.cluster {
+        command.arg("--cluster").arg(id);
+    }
+    if let Some(file) = &args.backup_key {
+        command.env("BALSA_BACKUP_KEY", file);
+    }
+    command.arg("--").args(&args.from).arg(&args.prefix).stdout(Stdio::piped());
+
+    // In its own process group, the child outlives a signal that kills this process, and deletes the
+    // decrypted copy.
+    command.process_group(0);
+    command
+}
+
+/// Writes the items to the file or to standard output.
 fn save(output: &Output, found: Items, args: ExportArgs) -> Result<(), CliError> {
     let mut found = relative(found, &args.prefix);
     found.retain(|item| !args.skip_leased || item.lease.is_none());
     let text = formats::write(&found, args.format, args.nested)
         .map_err(|error| CliError::Failed(format!("{error:#}")))?;
     let file = args.file.as_ref().filter(|file| !is_stdout(file));
+
+    // A mistyped prefix must not replace a file that has contents.
     if found.is_empty() {
         let kind = if args.skip_leased { "key without a lease" } else { "key" };
         let nothing = format!("no {kind} starts with `{}`", output.escaped(&args.prefix));
@@ -86,15 +108,16 @@ fn save(output: &Output, found: Items, args: ExportArgs) -> Result<(), CliError>
         output.note(&nothing);
     }
     warn_about_export(output, &found, &args);
+
     let Some(file) = file else {
         output.bytes(output.multiline(&text).as_bytes());
         return Ok(());
     };
+
     replace(output, file, text.as_bytes(), None)?;
     output.note(&format!("exported {} keys to {}", found.len(), file.display()));
-    if args.format == FileFormat::Json
-        && formats::by_name(file).is_some_and(|named| named != FileFormat::Json)
-    {
+    let is_named_otherwise = formats::by_name(file).is_some_and(|named| named != FileFormat::Json);
+    if args.format == FileFormat::Json && is_named_otherwise {
         output.note("warning: the file contains JSON, despite its name; choose another format with --format");
     }
     Ok(())
@@ -144,6 +167,7 @@ pub(super) fn replace(
         }
         Ok(())
     });
+
     written.map_err(|error| {
         let is_mounted = error.kind() == std::io::ErrorKind::ResourceBusy;
         let hint = if is_mounted { "; in a container, mount its directory instead of the file" } else { "" };

@@ -1,10 +1,11 @@
-//! `balsa history` of one key.
+//! `balsa history`. The changes to one key come from a replaying watch, and their times and authors from the
+//! list of revisions.
 
 use super::watch::line;
 use crate::cli::args::prefix::DELIMITER;
 use crate::cli::args::{Format, HistoryArgs};
 use crate::cli::error::CliError;
-use crate::cli::files::line_diff::difference;
+use crate::cli::files::line_diff::differing_lines;
 use crate::cli::output::Output;
 use crate::cli::requests::{permitted, revisions};
 use crate::{Client, WatchError, WatchEvent};
@@ -26,21 +27,24 @@ async fn changes(
     mut from: u64,
     mut add: impl FnMut(WatchEvent),
 ) -> Result<bool, CliError> {
+    // A read of the key tells the revision at which the watch has to end.
     let newest = client.range().start(key).end(format!("{key}\0")).keys_only().page().await?;
     let newest = newest.map_or(0, |page| page.revision);
-    let mut is_cut = false;
+
+    let mut was_compacted = false;
     'again: loop {
         if newest < from {
-            return Ok(is_cut);
+            return Ok(was_compacted);
         }
         let mut watch = client.watch_key(key).from(from).until(newest).prev();
         loop {
             match watch.next().await {
-                Ok(WatchEvent::Progress { revision }) if revision >= newest => return Ok(is_cut),
+                Ok(WatchEvent::Progress { revision }) if revision >= newest => return Ok(was_compacted),
                 Ok(WatchEvent::Progress { .. }) => {}
                 Ok(event) => add(event),
                 Err(WatchError::Compacted { oldest_revision }) if from <= oldest_revision => {
-                    (from, is_cut) = (oldest_revision + 1, true);
+                    from = oldest_revision + 1;
+                    was_compacted = true;
                     continue 'again;
                 }
                 Err(error) => return Err(error.into()),
@@ -68,20 +72,15 @@ async fn stamps(
     since: Option<Moment>,
     revisions: &BTreeSet<u64>,
 ) -> Result<BTreeMap<u64, RevisionSummary>, CliError> {
-    let (mut history, mut all) = (client.history_of_key(key), BTreeMap::new());
+    let mut history = client.history_of_key(key);
     if let Some(since) = since {
         history = history.since(&since.to_string());
     }
+
+    let mut all = BTreeMap::new();
     loop {
-        match history.page().await {
-            Ok(Some(page)) => {
-                let wanted =
-                    page.revisions.into_iter().filter(|summary| revisions.contains(&summary.revision));
-                all.extend(wanted.map(|summary| (summary.revision, summary)));
-                if page.next.is_some_and(|next| revisions.first().is_none_or(|oldest| next < *oldest)) {
-                    return Ok(all);
-                }
-            }
+        let page = match history.page().await {
+            Ok(Some(page)) => page,
             Ok(None) => return Ok(all),
             Err(error)
                 if since.is_none() && error.cause.problem().is_some_and(|problem| problem.status == 404) =>
@@ -89,13 +88,22 @@ async fn stamps(
                 return Ok(all);
             }
             Err(error) => return Err(error.into()),
+        };
+
+        let wanted = page.revisions.into_iter().filter(|summary| revisions.contains(&summary.revision));
+        all.extend(wanted.map(|summary| (summary.revision, summary)));
+
+        // The pages go back in time, so the later ones have none of the revisions.
+        if page.next.is_some_and(|next| revisions.first().is_none_or(|oldest| next < *oldest)) {
+            return Ok(all);
         }
     }
 }
 
 /// Returns the revision of a key's first change since a moment, or `u64::MAX` if there is none.
 async fn first_change_since(client: &Client, key: &str, since: Moment) -> Result<u64, CliError> {
-    let (mut history, mut first) = (client.history_of_key(key).since(&since.to_string()), u64::MAX);
+    let mut history = client.history_of_key(key).since(&since.to_string());
+    let mut first = u64::MAX;
     while let Some(page) = history.page().await? {
         first = page.revisions.last().map_or(first, |summary| summary.revision);
     }
@@ -105,7 +113,8 @@ async fn first_change_since(client: &Client, key: &str, since: Moment) -> Result
 /// Formats the column with a change's time and author. In a pipe it starts with the age, which scripts may
 /// expect.
 fn when_and_who(output: &Output, stamp: &RevisionSummary) -> Option<String> {
-    let (time_ms, author) = (stamp.time_ms?, output.escaped(stamp.author.as_ref()?));
+    let time_ms = stamp.time_ms?;
+    let author = output.escaped(stamp.author.as_ref()?);
     let age = (SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms)).elapsed().unwrap_or_default();
     let age = spoken(age.as_secs() * 1_000);
     Some(match &*author {
@@ -128,73 +137,87 @@ struct Stamped<'a, E> {
 
 pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs) -> Result<(), CliError> {
     let Some(key) = &args.key else {
+        let prefix = args.prefix.as_deref().unwrap_or_default();
         let list = async |prefix: &str| revisions::list(client, output, prefix, &args).await;
-        return permitted::list(
-            client,
-            output,
-            args.prefix.as_deref().unwrap_or_default(),
-            &[Right::Read],
-            list,
-        )
-        .await;
+        return permitted::list(client, output, prefix, &[Right::Read], list).await;
     };
-    let (mut all, mut begins, limit) = (VecDeque::new(), None, args.limit.unwrap_or(usize::MAX));
+    let limit = args.limit.unwrap_or(usize::MAX);
     let first = match args.since {
         Some(since) => first_change_since(client, key, since).await?,
         None => 0,
     };
-    let is_cut = changes(client, key, 1, |event| {
-        begins.get_or_insert(matches!(&event, WatchEvent::Put { item, .. } if item.version == 1));
+
+    // Keep the newest events. One more than the limit shows whether the limit has cut the list.
+    let mut events = VecDeque::new();
+    let mut starts_with_creation = None;
+    let was_compacted = changes(client, key, 1, |event| {
+        starts_with_creation
+            .get_or_insert(matches!(&event, WatchEvent::Put { item, .. } if item.version == 1));
         if event.revision() >= first && (!args.deletes || matches!(event, WatchEvent::Delete { .. })) {
-            all.push_front(event);
-            all.truncate(limit.saturating_add(1));
+            events.push_front(event);
+            events.truncate(limit.saturating_add(1));
         }
     })
     .await?;
-    let Some(begins) = begins else {
+
+    // Without any event, a name with a final slash was probably meant as a prefix.
+    let Some(starts_with_creation) = starts_with_creation else {
         if key.ends_with(DELIMITER) {
             return revisions::list(client, output, key, &args).await;
         }
-        let why = if is_cut { "any changes to it have been compacted" } else { "it was never set" };
+        let why = if was_compacted { "any changes to it have been compacted" } else { "it was never set" };
         return Err(CliError::Failed(format!("there is no history of `{}`: {why}", output.escaped(key))));
     };
-    let stamps = stamps(client, key, args.since, &all.iter().map(WatchEvent::revision).collect()).await?;
+
+    let stamps = stamps(client, key, args.since, &events.iter().map(WatchEvent::revision).collect()).await?;
     let samples = client.read::<SamplesAnswer>("/v1/samples".to_owned()).await.ok();
-    for event in all.iter().take(limit) {
+    for event in events.iter().take(limit) {
         let stamp = stamps.get(&event.revision());
         if args.since.is_some() && stamp.is_none() {
             return Ok(());
         }
         let text = match output.format() {
-            Format::Json => {
-                let (time_ms, author) =
-                    stamp.map_or((None, None), |stamp| (stamp.time_ms, stamp.author.as_deref()));
-                output.render(&Stamped { event: line(event), time_ms, author }, String::new)
-            }
-            Format::Text => {
-                let what = match event {
-                    WatchEvent::Put { item, prev: None } => format!("created\t{}", output.value(item)),
-                    WatchEvent::Put { item, .. } => format!("put\t{}", output.value(item)),
-                    _ => "deleted\t".to_owned(),
-                };
-                let when = stamp
-                    .and_then(|stamp| when_and_who(output, stamp))
-                    .unwrap_or_else(|| ago(samples.as_ref(), event.revision()));
-                let mut text = format!("{}\t{when}\t{what}", event.revision());
-                if args.diff {
-                    text += &difference(output, before_and_after(event));
-                }
-                text
-            }
+            Format::Json => event_json(output, event, stamp),
+            Format::Text => event_text(output, event, stamp, samples.as_ref(), args.diff),
         };
         if !output.line(text.trim_end()) {
             return Ok(());
         }
     }
-    if is_cut && !begins && args.since.is_none() && args.limit.is_none_or(|limit| limit >= all.len()) {
+
+    let shows_all = args.since.is_none() && events.len() <= limit;
+    if was_compacted && !starts_with_creation && shows_all {
         output.note("earlier changes were compacted");
     }
     Ok(())
+}
+
+fn event_json(output: &Output, event: &WatchEvent, stamp: Option<&RevisionSummary>) -> String {
+    let time_ms = stamp.and_then(|stamp| stamp.time_ms);
+    let author = stamp.and_then(|stamp| stamp.author.as_deref());
+    output.render(&Stamped { event: line(event), time_ms, author }, String::new)
+}
+
+fn event_text(
+    output: &Output,
+    event: &WatchEvent,
+    stamp: Option<&RevisionSummary>,
+    samples: Option<&SamplesAnswer>,
+    shows_diff: bool,
+) -> String {
+    let what = match event {
+        WatchEvent::Put { item, prev: None } => format!("created\t{}", output.value(item)),
+        WatchEvent::Put { item, .. } => format!("put\t{}", output.value(item)),
+        _ => "deleted\t".to_owned(),
+    };
+    let when = stamp.and_then(|stamp| when_and_who(output, stamp));
+    let when = when.unwrap_or_else(|| ago(samples, event.revision()));
+
+    let mut text = format!("{}\t{when}\t{what}", event.revision());
+    if shows_diff {
+        text += &differing_lines(output, before_and_after(event));
+    }
+    text
 }
 
 fn before_and_after(event: &WatchEvent) -> [Option<&Item>; 2] {

@@ -1,14 +1,15 @@
-//! `balsa get`, `balsa put` and `balsa delete`.
+//! `balsa get`, `balsa put`, `balsa delete` and `balsa increment`.
 
 use super::lock_holder;
-use crate::Client;
 use crate::cli::args::{Condition, DeleteArgs, Format, GetArgs, PutArgs};
 use crate::cli::error::CliError;
 use crate::cli::files::{input, value};
 use crate::cli::output::Output;
 use crate::cli::requests::{permitted, revisions};
+use crate::{Client, Put, Raw};
 use balsa_wire::access::Right;
 use balsa_wire::kv::{Item, PutAnswer};
+use serde_json::value::RawValue;
 use std::time::Duration;
 
 /// The timeout of the optional read that checks a put for likely mistakes.
@@ -17,15 +18,20 @@ const WARNING_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn get(client: &Client, output: &Output, args: GetArgs) -> Result<(), CliError> {
     // A revision from one prefix's kept history says nothing about the times of another, so use their common
     // prefix.
-    let first = args.keys.first().map_or("", String::as_str);
-    let ends = first.match_indices('/').map(|(at, _)| at + 1).chain([first.len()]);
-    let common =
-        ends.map(|end| &first[..end]).rfind(|start| args.keys.iter().all(|key| key.starts_with(start)));
-    let at = revisions::resolve_if_given(client, output, args.revision, common.unwrap_or_default()).await?;
+    let at = revisions::resolve_if_given(client, output, args.revision, common_prefix(&args.keys)).await?;
     for key in &args.keys {
         get_one(client, output, key, at, &args).await?;
     }
     Ok(())
+}
+
+/// Returns the longest of the first key's folders that all keys start with, or else the empty prefix. The
+/// whole first key counts as a folder.
+fn common_prefix(keys: &[String]) -> &str {
+    let first = keys.first().map_or("", String::as_str);
+    let ends = first.match_indices('/').map(|(at, _)| at + 1).chain([first.len()]);
+    let mut candidates = ends.map(|end| &first[..end]);
+    candidates.rfind(|prefix| keys.iter().all(|key| key.starts_with(prefix))).unwrap_or_default()
 }
 
 async fn get_one(
@@ -42,28 +48,28 @@ async fn get_one(
     if let Some(revision) = at {
         request = request.at_revision(revision);
     }
-    let not_found = || CliError::NoKey { key: key.to_owned(), at };
-    if !(args.raw || args.text || args.line || args.exact) {
-        match (request.await?, &args.default) {
-            (Some(item), _) => {
-                output.item(&item);
-                if item.value_base64.is_some() && output.format() == Format::Text {
-                    output.note("the value is not text, so this is base64; --raw prints its bytes");
-                }
-            }
-            (None, Some(default)) => drop(output.line(default)),
-            (None, None) => return Err(not_found()),
+
+    let wants_bytes = args.raw || args.text || args.line || args.exact;
+    if wants_bytes {
+        if let Some(found) = request.raw().await? {
+            print_bytes(output, &found, args);
+            return Ok(());
+        }
+    } else if let Some(item) = request.await? {
+        output.item(&item);
+        if item.value_base64.is_some() && output.format() == Format::Text {
+            output.note("the value is not text, so this is base64; --raw prints its bytes");
         }
         return Ok(());
     }
-    let found = match (request.raw().await?, &args.default) {
-        (Some(found), _) => found,
-        (None, Some(default)) => {
-            output.line(default);
-            return Ok(());
-        }
-        (None, None) => return Err(not_found()),
-    };
+
+    let Some(default) = &args.default else { return Err(CliError::NoKey { key: key.to_owned(), at }) };
+    output.line(default);
+    Ok(())
+}
+
+/// Prints a value in the form that `--raw`, `--text`, `--line` or `--exact` selects.
+fn print_bytes(output: &Output, found: &Raw, args: &GetArgs) {
     let is_json = found.content_type == "application/json";
     match serde_json::from_slice::<String>(&found.bytes) {
         Ok(string) if is_json && args.exact => output.bytes(string.as_bytes()),
@@ -75,27 +81,60 @@ async fn get_one(
         _ if args.text && output.is_terminal() => output.document(&String::from_utf8_lossy(&found.bytes)),
         _ => output.bytes(&found.bytes),
     };
-    Ok(())
 }
 
 pub(super) async fn put(client: &Client, output: &Output, mut args: PutArgs) -> Result<(), CliError> {
     if args.plain {
         args.content_type = Some("text/plain".to_owned());
     }
-    let is_typed = args.content_type.is_some();
-    let given = args.value.unwrap_or_default();
+    let given = args.value.as_deref().unwrap_or_default();
+
+    let (request, json) = put_request(client, given, &args)?;
+    let done = with_put_flags(request, &args)?.await?;
+    output.written(&done);
+
+    if let Ok(Some(old)) = tokio::time::timeout(WARNING_TIMEOUT, replaced_item(client, &done)).await {
+        // A user who has typed the quotes means a JSON string.
+        let became_string = args.content_type.is_none()
+            && json.as_ref().is_none_or(|json| json.get().starts_with('"') && json.get() != given);
+        if became_string && old.content_type.is_some() {
+            output.note("warning: the key held plain text, and is now a JSON string, which etcd clients read with quotes; use --plain to avoid that");
+        }
+
+        let is_permanent = args.ttl.is_none() && args.lease.is_none() && !args.keep_ttl;
+        if old.lease.is_some() && is_permanent {
+            output.note(
+                "warning: the key had a lease or a TTL, and is now permanent; use --keep-ttl to avoid that",
+            );
+        }
+    }
+    if let Some(hint) = value::hint(given, json.as_deref()) {
+        output.note(&hint);
+    }
+    Ok(())
+}
+
+/// Reads the value, for which `given` is the argument, and starts the request. If no flag says how to store
+/// the value, also returns the JSON that it has become.
+fn put_request(
+    client: &Client,
+    given: &str,
+    args: &PutArgs,
+) -> Result<(Put, Option<Box<RawValue>>), CliError> {
     let is_piped = given == "-" && args.file.is_none();
     let bytes = match &args.file {
         Some(file) if args.content_type.is_some() => input::bytes_in(file)?,
         Some(file) => input::value_in(file)?,
         None if is_piped => input::value()?,
-        None => given.clone().into_bytes(),
+        None => given.as_bytes().to_vec(),
     };
+
+    let key = args.key.as_str();
     let is_json = |kind: &str| kind.split(';').next().is_some_and(|kind| kind.trim() == "application/json");
-    let (mut request, json) = match args.content_type {
-        Some(kind) if is_json(&kind) => (client.put(args.key, &value::only_json(bytes)?), None),
-        Some(kind) => (client.put_raw(args.key, &kind, bytes), None),
-        None if args.text => (client.put(args.key, &value::text(bytes, is_piped)?), None),
+    Ok(match &args.content_type {
+        Some(kind) if is_json(kind) => (client.put(key, &value::only_json(bytes)?), None),
+        Some(kind) => (client.put_raw(key, kind, bytes), None),
+        None if args.text => (client.put(key, &value::text(bytes, is_piped)?), None),
         None => {
             let advice = if is_piped {
                 "correct it, or store it as text with --text".to_owned()
@@ -103,15 +142,19 @@ pub(super) async fn put(client: &Client, output: &Output, mut args: PutArgs) -> 
                 format!("{}, or use --text", value::QUOTE_IT)
             };
             let json = value::json(bytes, &advice)?;
-            (client.put(args.key, &json), Some(json))
+            (client.put(key, &json), Some(json))
         }
-    };
+    })
+}
+
+fn with_put_flags(mut request: Put, args: &PutArgs) -> Result<Put, CliError> {
     request = match args.condition.chosen() {
         Some(Condition::Revision(revision)) => request.if_revision(revision),
         Some(Condition::Absent) => request.if_absent(),
         Some(Condition::Exists) => request.if_exists(),
         None => request,
     };
+
     if let Some(ttl) = args.ttl {
         request = request.ttl(ttl);
     }
@@ -121,35 +164,23 @@ pub(super) async fn put(client: &Client, output: &Output, mut args: PutArgs) -> 
     if let Some(lease) = args.lease {
         request = request.lease(lease);
     }
+
     if args.prev {
         request = request.prev();
     }
     if let Some(name) = &args.fence {
         request = request.fence(lock_holder::fence(name)?);
     }
-    let done = request.await?;
-    output.written(&done);
-    if let Ok(Some(old)) = tokio::time::timeout(WARNING_TIMEOUT, replaced_item(client, &done)).await {
-        let is_string =
-            !is_typed && json.as_ref().is_none_or(|json| json.get().starts_with('"') && json.get() != given);
-        if is_string && old.content_type.is_some() {
-            output.note("warning: the key held plain text, and is now a JSON string, which etcd clients read with quotes; use --plain to avoid that");
-        }
-        if old.lease.is_some() && args.ttl.is_none() && args.lease.is_none() && !args.keep_ttl {
-            output.note(
-                "warning: the key had a lease or a TTL, and is now permanent; use --keep-ttl to avoid that",
-            );
-        }
-    }
-    if let Some(hint) = value::hint(&given, json.as_deref()) {
-        output.note(&hint);
-    }
-    Ok(())
+    Ok(request)
 }
 
 /// Reads the item that a put has replaced, unless the audit log would record that read as denied.
 async fn replaced_item(client: &Client, put: &PutAnswer) -> Option<Item> {
-    permitted::prefixes(client, &[Right::Read]).await.iter().find(|prefix| put.key.starts_with(*prefix))?;
+    let readable = permitted::prefixes(client, &[Right::Read]).await;
+    if !readable.iter().any(|prefix| put.key.starts_with(prefix)) {
+        return None;
+    }
+
     let before = put.revision.checked_sub(1).filter(|revision| *revision > 0)?;
     client.get(&put.key).at_revision(before).stale().await.ok()?
 }
@@ -158,6 +189,7 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
     if args.if_revision.is_some() && args.keys.len() > 1 {
         return Err(CliError::Usage("--if-revision is for a single key".to_owned()));
     }
+
     for key in args.keys {
         let mut request = client.delete(key);
         if let Some(revision) = args.if_revision {

@@ -16,9 +16,8 @@ struct Page {
 }
 
 async fn page(client: &Client, after: Option<u64>) -> Result<Page, CliError> {
-    Ok(client
-        .read(format!("/v1/leases{}", after.map(|after| format!("?after={after}")).unwrap_or_default()))
-        .await?)
+    let query = after.map(|after| format!("?after={after}")).unwrap_or_default();
+    Ok(client.read(format!("/v1/leases{query}")).await?)
 }
 
 pub(super) async fn run(client: &Client, output: &Output, command: LeaseCommand) -> Result<(), CliError> {
@@ -31,32 +30,39 @@ pub(super) async fn run(client: &Client, output: &Output, command: LeaseCommand)
             output.lease_state(&state.ok_or_else(|| CliError::Failed(format!("there is no lease {lease}")))?);
         }
         LeaseCommand::List if output.is_terminal() => print_table(client, output).await?,
-        LeaseCommand::List => {
-            let mut after = None;
-            loop {
-                let page = page(client, after).await?;
-                let is_open = output.leases(&page.leases);
-                after = page.leases.last().map(|lease| lease.known.lease);
-                if !page.more || after.is_none() || !is_open {
-                    break;
-                }
-            }
-        }
+        LeaseCommand::List => print_lines(client, output).await?,
     }
     Ok(())
+}
+
+/// Prints one line for each lease, page by page.
+async fn print_lines(client: &Client, output: &Output) -> Result<(), CliError> {
+    let mut after = None;
+    loop {
+        let page = page(client, after).await?;
+        let is_open = output.leases(&page.leases);
+        after = page.leases.last().map(|lease| lease.known.lease);
+        if !page.more || after.is_none() || !is_open {
+            return Ok(());
+        }
+    }
 }
 
 /// The maximum number of leases that `balsa lease list` shows in its table on a terminal. Each row needs a
 /// request to fetch the lease's keys.
 const TABLE_ROWS_MAX: usize = 100;
+/// The maximum number of keys that a row of the table names.
+const ROW_KEYS_MAX: usize = 3;
 
 async fn print_table(client: &Client, output: &Output) -> Result<(), CliError> {
     let page = page(client, None).await?;
     let mut rows = Vec::new();
     for lease in page.leases.iter().take(TABLE_ROWS_MAX) {
-        let Some(state) = client.lease(lease.known.lease).await? else { continue }; // the lease expired after it was listed
-        let more = if state.more || state.keys.len() > 3 { ", ..." } else { "" };
-        let keys: Vec<_> = state.keys.iter().take(3).map(|key| output.text(key)).collect();
+        // The lease may have expired since it was listed.
+        let Some(state) = client.lease(lease.known.lease).await? else { continue };
+
+        let more = if state.more || state.keys.len() > ROW_KEYS_MAX { ", ..." } else { "" };
+        let keys: Vec<_> = state.keys.iter().take(ROW_KEYS_MAX).map(|key| output.text(key)).collect();
         let left = format!("{} of {}", spoken(state.remaining_ms.min(state.ttl_ms)), spoken(state.ttl_ms));
         rows.push(vec![
             Cell::plain(state.lease.to_string()),
@@ -65,6 +71,7 @@ async fn print_table(client: &Client, output: &Output) -> Result<(), CliError> {
             Cell::plain(format!("{}{more}", keys.join(", "))),
         ]);
     }
+
     output.line(table(&["lease", "left", "owner", "keys"], rows.into_iter()).trim_end());
     if page.more || page.leases.len() > TABLE_ROWS_MAX {
         output.note("the list is truncated; `balsa lease list | less` shows all leases");

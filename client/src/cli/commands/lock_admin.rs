@@ -16,6 +16,7 @@ pub(super) async fn locks(client: &Client, output: &Output, prefix: &str) -> Res
         Ok(())
     })
     .await?;
+
     if all.is_empty() {
         output.note("no lock is held");
     }
@@ -34,7 +35,8 @@ pub(super) async fn locks(client: &Client, output: &Output, prefix: &str) -> Res
 
 /// Reads all held locks with a prefix.
 pub(super) async fn read(client: &Client, prefix: &str) -> Result<Vec<ListedLock>, CliError> {
-    let (mut after, mut all) = (String::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut after = String::new();
     loop {
         let page = match client.locks_with_prefix(prefix, &after).await {
             // Nodes before 0.3 reject the parameter.
@@ -43,6 +45,7 @@ pub(super) async fn read(client: &Client, prefix: &str) -> Result<Vec<ListedLock
             }
             page => page?,
         };
+
         let Some(last) = page.locks.last() else { return Ok(all) };
         after.clone_from(&last.held.name);
         all.extend(page.locks.into_iter().filter(|lock| lock.held.name.starts_with(prefix)));
@@ -68,6 +71,8 @@ pub(super) async fn unlock(client: &Client, output: &Output, name: &str) -> Resu
     let Some(holder) = state.holder else {
         return Err(CliError::Failed(format!("nobody holds the lock `{}`", output.escaped(name))));
     };
+
+    // The token limits the release to this holder, in case the lock has changed hands since the read.
     let done = client.release_lock(name, holder.known.token).await?;
     output.note(&format!("it was {}, who may still be working", held(output, &holder.details)));
     output

@@ -43,10 +43,10 @@ pub(super) async fn lock(client: &Client, output: &Output, args: LockArgs) -> Re
         let shown = value.unwrap_or_else(|| "held".to_owned());
         request = request.show(key, &value::json(shown.into_bytes(), value::QUOTE_IT)?);
     }
+
     let hold_at_least = hold_at_least.unwrap_or_default();
-    Holder { client, output, name: &name, ttl, wait, hold_at_least, flags, command: &command }
-        .run(request, |_| {})
-        .await
+    let holder = Holder { client, output, name: &name, ttl, wait, hold_at_least, flags, command: &command };
+    holder.run(request, |_| {}).await
 }
 
 /// Returns the fence of a command that runs under the lock `name`.
@@ -73,6 +73,7 @@ pub(super) async fn elect(client: &Client, output: &Output, args: ElectArgs) -> 
     let ElectArgs { name, value, ttl, wait, holder: flags, command } = args;
     let value = value::json(value.into_bytes(), value::QUOTE_IT)?;
     let request = client.lock(name.clone()).owner(owner(&command)).show(name.clone(), &value);
+
     // If there is a child command, standard output belongs to it, so the leadership announcement goes to
     // standard error.
     let on_acquired = |lock: &Lock| output.leads(lock.name(), lock.token(), !command.is_empty());
@@ -98,6 +99,7 @@ impl Holder<'_> {
             session = self.client.session(self.ttl) => session?,
             signal = signals.stopped() => return Ok(by_signal(signal)),
         };
+
         let acquired = tokio::select! {
             lock = self.acquire(&mut session, request) => Ok(lock),
             signal = signals.stopped() => Err(signal),
@@ -108,25 +110,25 @@ impl Holder<'_> {
             Ok(Err(error)) => Err(error.into()),
             Err(signal) => Ok(by_signal(signal)),
         };
+
+        if session.is_lost() {
+            return ended;
+        }
+
         let is_in_doubt =
             matches!(&ended, Err(CliError::Write(error)) if error.outcome() != Outcome::NotApplied);
-        if !session.is_lost() {
-            let failed = tokio::select! {
-                closed = session.close() => {
-                    let is_released = |error: &WriteError| {
-                        matches!(error, WriteError::Applied(_)) || error.cause().code() == Some(Code::LeaseNotFound)
-                    };
-                    closed.err().filter(|error| !is_released(error)).map(|error| error.to_string())
-                }
-                _ = signals.stopped() => Some("interrupted".to_owned()),
-            };
-            if let Some(why) = failed {
-                self.output.to_stderr(&format!("balsa: the lock may stay held until its TTL expires: {why}"));
-            } else if is_in_doubt {
-                // The outcome of the lock request was unknown, but revoking the lease has released the lock
-                // if it was granted.
-                return Err(CliError::Failed("the lock was not acquired".to_owned()));
+        let failure = tokio::select! {
+            closed = session.close() => {
+                closed.err().filter(|error| !is_released(error)).map(|error| error.to_string())
             }
+            _ = signals.stopped() => Some("interrupted".to_owned()),
+        };
+        if let Some(why) = failure {
+            self.output.to_stderr(&format!("balsa: the lock may stay held until its TTL expires: {why}"));
+        } else if is_in_doubt {
+            // The outcome of the lock request was unknown, but revoking the lease has released the lock if it
+            // was granted.
+            return Err(CliError::Failed("the lock was not acquired".to_owned()));
         }
         ended
     }
@@ -137,14 +139,18 @@ impl Holder<'_> {
         loop {
             let acquired = request.clone().wait(self.wait).dedicated_session(session).await;
             let code = acquired.as_ref().err().and_then(|error| error.cause().code());
-            if self.wait != FOREVER || !(session.is_lost() || code == Some(Code::LeaseNotFound)) {
+            let must_requeue =
+                self.wait == FOREVER && (session.is_lost() || code == Some(Code::LeaseNotFound));
+            if !must_requeue {
                 return acquired;
             }
+
             self.output
                 .to_stderr("balsa: the lease was lost while waiting for the lock; joining the queue again");
             *session = loop {
                 tokio::time::sleep(REQUEUE_PAUSE).await;
                 match self.client.session(self.ttl).await {
+                    // An outage is waited out, but a rejection ends the command.
                     Err(error) if error.cause().problem().is_none_or(|problem| problem.status >= 500) => {}
                     session => break session?,
                 }
@@ -157,10 +163,12 @@ impl Holder<'_> {
         if self.flags.busy_exit_code == Some(0) {
             return Ok(0);
         }
+
         if let Some(holder) = self.client.lock_details(self.name).await.ok().and_then(|state| state.holder) {
             let advice = if self.wait.is_zero() { "; use --wait 30s to wait for the lock" } else { "" };
             self.output.note(&format!("{}{advice}", lock_admin::held(self.output, &holder.details)));
         }
+
         let Some(code) = self.flags.busy_exit_code else { return Err(error.into()) };
         self.output.error(&error.to_string(), error.cause().problem());
         Ok(code)
@@ -178,7 +186,9 @@ impl Holder<'_> {
             return lost(" before the command could start");
         }
         on_acquired(&lock);
-        let (acquired_at, margin) = (Instant::now(), MARGIN_MAX.min(self.ttl / MARGIN_TTL_DIVISOR));
+        let acquired_at = Instant::now();
+
+        let margin = MARGIN_MAX.min(self.ttl / MARGIN_TTL_DIVISOR);
         let Some((program, arguments)) = self.command.split_first() else {
             return tokio::select! {
                 biased;
@@ -186,9 +196,12 @@ impl Holder<'_> {
                 _ = signals.stopped() => Ok(0),
             };
         };
+
+        // On a terminal, the command stays in this process group, so that it can read its input.
         let mut command = Command::new(program);
         command.args(arguments).env(TOKEN_VARIABLE, lock.token().to_string());
         let mut running = ChildProcess::start(command, !has_terminal(), margin)?;
+
         let (status, was_stopped) = loop {
             tokio::select! {
                 biased;
@@ -213,10 +226,13 @@ impl Holder<'_> {
                 }
             }
         };
+
         // Check the lock once more: another client may have released it since the last periodic check.
         if lock.is_lost() || self.client.holds_lock(lock.name(), lock.token(), margin).await == Ok(false) {
             return lost(" while the command was running");
         }
+
+        // Keep the lock for the rest of `--hold-at-least`, unless the user has asked to stop.
         if !was_stopped {
             tokio::select! {
                 biased;
@@ -243,4 +259,9 @@ impl Holder<'_> {
         }
         Ok(status)
     }
+}
+
+/// Returns whether the lease is gone, although its revocation has failed with `error`.
+fn is_released(error: &WriteError) -> bool {
+    matches!(error, WriteError::Applied(_)) || error.cause().code() == Some(Code::LeaseNotFound)
 }

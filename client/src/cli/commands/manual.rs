@@ -59,57 +59,58 @@ fn with_names(shell: Shell, script: &str) -> String {
     let command = Args::command();
     let hidden: Vec<&str> =
         command.get_subcommands().filter(|command| command.is_hide_set()).map(Command::get_name).collect();
-    let tidy = |line: &str| {
-        if shell == Shell::Bash {
-            let shown =
-                hidden.iter().fold(line.to_owned(), |line, name| line.replace(&format!(" {name}"), ""));
-            return Some(shown);
-        }
-        if hidden
-            .iter()
-            .any(|name| line.contains(&format!("'{name}:")) || line.contains(&format!("\"{name}\"")))
-        {
-            return None;
-        }
-        let is_name = |name: &&str| line.contains(&format!(":{name} -- "));
-        Some(if NAMES.iter().any(is_name) {
-            line.replace(":_default'", ":_balsa_names'")
-        } else {
-            line.to_owned()
-        })
-    };
-    let tidied = script.lines().filter_map(tidy).collect::<Vec<_>>().join("\n");
+    let lines = script.lines().filter_map(|line| edit_line(shell, line, &hidden));
+    let edited = lines.collect::<Vec<_>>().join("\n");
+
     match shell {
-        Shell::Bash => tidied + "\n" + BASH,
-        Shell::Fish => tidied + "\n" + FISH,
+        Shell::Bash => edited + "\n" + BASH,
+        Shell::Fish => edited + "\n" + FISH,
         // The zsh script calls `_balsa` on its last line, so the helper function must be defined earlier.
-        Shell::Zsh => tidied.replacen("_balsa() {", &format!("{}\n_balsa() {{", ZSH.trim()), 1) + "\n",
-        _ => tidied + "\n",
+        Shell::Zsh => edited.replacen("_balsa() {", &format!("{}\n_balsa() {{", ZSH.trim()), 1) + "\n",
+        _ => edited + "\n",
     }
+}
+
+/// Returns a line of a generated script without the `hidden` commands, or `None` to drop it.
+fn edit_line(shell: Shell, line: &str, hidden: &[&str]) -> Option<String> {
+    // Bash's script lists all commands on one line.
+    if shell == Shell::Bash {
+        return Some(hidden.iter().fold(line.to_owned(), |line, name| line.replace(&format!(" {name}"), "")));
+    }
+
+    let is_offered =
+        |name: &&str| line.contains(&format!("'{name}:")) || line.contains(&format!("\"{name}\""));
+    if hidden.iter().any(is_offered) {
+        return None;
+    }
+
+    let takes_name = NAMES.iter().any(|name| line.contains(&format!(":{name} -- ")));
+    Some(if takes_name { line.replace(":_default'", ":_balsa_names'") } else { line.to_owned() })
 }
 
 /// Prints the man page of a subcommand, or of `balsa` itself.
 pub(super) fn page(of: Option<&str>, output: &Output) -> Result<(), CliError> {
-    let mut whole = Args::command();
-    whole.build();
+    let mut root = Args::command();
+    root.build();
     let command = match of {
-        None => whole,
+        None => root,
         Some(name) => {
-            let found: Option<&Command> = whole.find_subcommand(name);
+            let found: Option<&Command> = root.find_subcommand(name);
             let found = found.ok_or_else(|| CliError::Usage(format!("there is no command `{name}`")))?;
             found.clone().bin_name(format!("balsa {name}"))
         }
     };
+
     let mut roff = Vec::new();
     Man::new(command).render(&mut roff).map_err(failed)?;
     printed(output, &roff)
 }
 
 /// Writes the man pages of all commands to a directory, creating it if necessary.
-pub(super) fn pages(folder: &Path) -> Result<(), CliError> {
-    let written =
-        std::fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(Args::command(), folder));
-    written.map_err(|error| CliError::Failed(format!("{}: {error}", folder.display())))
+pub(super) fn pages(directory: &Path) -> Result<(), CliError> {
+    let written = std::fs::create_dir_all(directory)
+        .and_then(|()| clap_mangen::generate_to(Args::command(), directory));
+    written.map_err(|error| CliError::Failed(format!("{}: {error}", directory.display())))
 }
 
 fn printed(output: &Output, bytes: &[u8]) -> Result<(), CliError> {

@@ -1,4 +1,4 @@
-//! `balsa members` and `balsa transfer`.
+//! `balsa members`, `balsa transfer` and `balsa feature-level`.
 
 use super::status::REMOVED;
 use crate::Client;
@@ -15,9 +15,9 @@ pub(super) async fn members(
 ) -> Result<(), CliError> {
     let response = match command {
         MembersCommand::List => {
-            let seen = client.status_with_json().await?;
-            output.status_members(&seen);
-            if seen.state.phase == Phase::Removed {
+            let status = client.status_with_json().await?;
+            output.status_members(&status);
+            if status.state.phase == Phase::Removed {
                 output.note(REMOVED);
             }
             return Ok(());
@@ -25,36 +25,43 @@ pub(super) async fn members(
         MembersCommand::Add { id, peer_address, client_address, slot } => {
             client.add_member(&AddMember { id, slot, peer_address, client_address }).await?
         }
-        MembersCommand::Promote(which) => client.promote_member(&identity(client, which).await?).await?,
+        MembersCommand::Promote(which) => client.promote_member(&node_id(client, which).await?).await?,
         MembersCommand::Remove { which, dry_run } => {
-            let id = identity(client, which).await?;
-            // A removal does not depend on its preview.
-            let seen = client.status().await;
-            if let Some(seen) = if dry_run { Some(seen?) } else { seen.ok() } {
-                if dry_run
-                    && !seen.members.iter().any(|member| {
-                        member.id.trim_start_matches('0').eq_ignore_ascii_case(id.trim_start_matches('0'))
-                    })
-                {
-                    return Err(CliError::Failed(format!(
-                        "there is no member `{id}`; `balsa members` lists them"
-                    )));
-                }
-                output.note(&left_without(&seen, &id));
-            }
+            let id = node_id(client, which).await?;
             if dry_run {
-                return Ok(());
+                return preview_removal(client, output, &id).await;
+            }
+
+            // A removal does not depend on its preview, so a failure to read the status is ignored.
+            if let Ok(status) = client.status().await {
+                output.note(&left_without(&status, &id));
             }
             client.remove_member(&id).await?
         }
     };
+
     output.members(&response.members);
     Ok(())
 }
 
+async fn preview_removal(client: &Client, output: &Output, id: &str) -> Result<(), CliError> {
+    let status = client.status().await?;
+
+    // A node ID is a hexadecimal number, so neither leading zeros nor case matter.
+    let digits = id.trim_start_matches('0');
+    let is_member =
+        status.members.iter().any(|member| member.id.trim_start_matches('0').eq_ignore_ascii_case(digits));
+    if !is_member {
+        return Err(CliError::Failed(format!("there is no member `{id}`; `balsa members` lists them")));
+    }
+
+    output.note(&left_without(&status, id));
+    Ok(())
+}
+
 /// Describes the cluster's fault tolerance after the member `id` is removed.
-fn left_without(seen: &ClusterAnswer, id: &str) -> String {
-    let verdict = without_member(seen, id);
+fn left_without(status: &ClusterAnswer, id: &str) -> String {
+    let verdict = without_member(status, id);
     match verdict.tone {
         Tone::Bad => format!("the removal will be rejected, because without this member: {}", verdict.text),
         _ => format!("without this member: {}", verdict.text),
@@ -70,22 +77,38 @@ pub(super) async fn transfer(
     slot: Option<u32>,
 ) -> Result<(), CliError> {
     let to = match slot {
-        Some(_) => Some(identity(client, MemberArgs { id: None, slot }).await?),
+        Some(_) => Some(node_id(client, MemberArgs { id: None, slot }).await?),
         None => to,
     };
     output.members(&client.transfer_leadership(to.as_deref()).await?.members);
     Ok(())
 }
 
+pub(super) async fn raise_feature_level(
+    client: &Client,
+    output: &Output,
+    level: u32,
+) -> Result<(), CliError> {
+    let reached = client.raise_feature_level(level).await.inspect_err(|error| {
+        let problem = error.cause().problem();
+        if problem.is_some_and(|problem| problem.detail.contains("this node supports")) {
+            output.note("every member must support the level; `balsa status` shows their versions");
+        }
+    })?;
+    output.print_response(&reached, || format!("the feature level is {}", reached.level));
+    Ok(())
+}
+
 /// Resolves a member that was given by node ID or by slot to its node ID.
-async fn identity(client: &Client, which: MemberArgs) -> Result<String, CliError> {
+async fn node_id(client: &Client, which: MemberArgs) -> Result<String, CliError> {
     let slot = match which {
         MemberArgs { id: Some(id), .. } => return Ok(id),
         MemberArgs { slot, .. } => slot.unwrap_or_default(),
     };
-    let seen = client.status().await?;
+
+    let status = client.status().await?;
     let holders: Vec<&str> =
-        (seen.members.iter()).filter(|member| member.slot == slot).map(|member| member.id.as_str()).collect();
+        status.members.iter().filter(|member| member.slot == slot).map(|member| member.id.as_str()).collect();
     match holders[..] {
         [id] => Ok(id.to_owned()),
         [] => Err(CliError::Failed(format!("no member holds slot {slot}"))),

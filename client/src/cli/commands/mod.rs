@@ -68,6 +68,7 @@ use std::time::Duration;
 /// The minimum timeout of `balsa backup`. A node sends the first byte only after it has written a snapshot.
 const BACKUP_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
+/// Checks that the endpoints belong to the right cluster, runs the command, and returns its exit code.
 pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
     let Args { endpoints: given, timeout, command, output: _ } = args;
     let endpoints: Vec<&str> = address::endpoints(&given).collect();
@@ -75,17 +76,22 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Backup(_) => timeout.max(BACKUP_TIMEOUT_MIN),
         _ => timeout,
     };
+
     let builder = || {
         Client::builder()
             .endpoints(endpoints.iter().copied())
             .timeout(timeout)
             .exactly_once(ExactlyOnce::IdempotencyKey)
     };
+
     // A program that has parsed the arguments itself has resolved no connection.
     let expected_cluster = match &command {
         Command::Undo(args) if connection::Connection::current().is_none() => args.cluster.clone(),
         _ => None,
     };
+
+    // The client is built on first use, so that a command without a cluster works whatever the endpoints and
+    // credentials are.
     let built = LazyLock::new(|| {
         if let Some(warning) = balsa_wire::environment::warning(std::env::vars_os()) {
             output.note(&warning);
@@ -96,21 +102,12 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
         expected_cluster.iter().fold(builder(), Builder::expect_cluster).build()
     });
     let client = || built.as_ref().cloned().map_err(|error| CliError::Usage(error.to_string()));
+
     if let Command::Backup(args) = &command {
         backup::check(args)?;
     }
-    if command.needs_one_cluster() {
-        identity::check_one_cluster(&client()?).await?;
-    }
-    // Every request is checked anyway. These commands also promise the exit code 2, or would keep retrying.
-    if (command.is_destructive() || matches!(command, Command::Diff(_) | Command::Sync(_) | Command::Load(_)))
-        && let Some(mismatch) = identity::mismatch(&client()?).await
-    {
-        return Err(CliError::Usage(mismatch));
-    }
-    if command.is_destructive() {
-        identity::announce(&client()?, output).await;
-    }
+    check_cluster(&command, client, output).await?;
+
     match command {
         // Some subcommands, such as `balsa lock`, determine their own exit code.
         Command::Lock(args) => return lock_holder::lock(&client()?, output, args).await,
@@ -158,18 +155,7 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
             prefix_rules::compact(&client()?, output, revision, prefix.as_deref()).await?
         }
         Command::Prefix { command } => prefix_rules::run(&client()?, output, command).await?,
-        Command::FeatureLevel { level } => {
-            let reached = client()?.raise_feature_level(level).await.inspect_err(|error| {
-                if error
-                    .cause()
-                    .problem()
-                    .is_some_and(|problem| problem.detail.contains("this node supports"))
-                {
-                    output.note("every member must support the level; `balsa status` shows their versions");
-                }
-            })?;
-            output.print_response(&reached, || format!("the feature level is {}", reached.level));
-        }
+        Command::FeatureLevel { level } => members::raise_feature_level(&client()?, output, level).await?,
         Command::Lease { command } => leases::run(&client()?, output, command).await?,
 
         Command::Context { command } => {
@@ -185,8 +171,8 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
             Some(mismatch) => {
                 output.note(&format!("warning: {mismatch}"));
                 let other = builder().for_other_cluster().build();
-                status::status(&other.map_err(|error| CliError::Usage(error.to_string()))?, output, args)
-                    .await?;
+                let other = other.map_err(|error| CliError::Usage(error.to_string()))?;
+                status::status(&other, output, args).await?;
             }
             None => status::status(&client()?, output, args).await?,
         },
@@ -213,8 +199,32 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Check { file, html, svg } => check::run(&file, html.as_deref(), svg.as_deref(), output)?,
 
         Command::Completion { shell } => manual::completion(shell, output)?,
-        Command::Man { all: Some(folder), .. } => manual::pages(&folder)?,
+        Command::Man { all: Some(directory), .. } => manual::pages(&directory)?,
         Command::Man { command, all: None } => manual::page(command.as_deref(), output)?,
     }
     Ok(0)
+}
+
+/// Fails if the endpoints belong to several clusters or to an unexpected one, as far as the command requires
+/// that. Names the cluster before a destructive command.
+async fn check_cluster(
+    command: &Command,
+    client: impl Fn() -> Result<Client, CliError>,
+    output: &Output,
+) -> Result<(), CliError> {
+    if command.needs_one_cluster() {
+        identity::check_one_cluster(&client()?).await?;
+    }
+
+    // Every request is checked anyway. These commands also promise the exit code 2, or would keep retrying.
+    let must_fail_early =
+        command.is_destructive() || matches!(command, Command::Diff(_) | Command::Sync(_) | Command::Load(_));
+    if must_fail_early && let Some(mismatch) = identity::mismatch(&client()?).await {
+        return Err(CliError::Usage(mismatch));
+    }
+
+    if command.is_destructive() {
+        identity::announce(&client()?, output).await;
+    }
+    Ok(())
 }

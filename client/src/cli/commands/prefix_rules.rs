@@ -18,7 +18,10 @@ pub(super) async fn run(client: &Client, output: &Output, command: PrefixCommand
             let all = client.prefixes().await?;
             let status_of =
                 |prefix: &str| all.iter().find(|status| status.prefix == prefix).cloned().unwrap_or_default();
-            let (old, mut rule) = (status_of(&prefix), PrefixRule::default());
+            let old = status_of(&prefix);
+
+            // The request replaces the whole quota, so it repeats a limit that no flag changes.
+            let mut rule = PrefixRule::default();
             let has_own_quota = !old.inherited && old.max_bytes.or(old.max_keys).is_some();
             if has_own_quota || max_bytes.or(max_keys).is_some() {
                 // A folder's own quota replaces the inherited one, so copy the other limit, even if the
@@ -29,9 +32,12 @@ pub(super) async fn run(client: &Client, output: &Output, command: PrefixCommand
                 rule.max_keys = max_keys.map_or(quota.max_keys, |limit| limit.0);
             }
             rule.keep_history = keep_history.map_or(old.keep_history, |limit| limit.0);
+
             if rule == PrefixRule::default() {
                 return change(client, output, &prefix, None).await;
             }
+
+            // A node keeps the history if the request omits its limit, so `none` is sent as 0.
             rule.keep_history = rule.keep_history.or(old.keep_history.and(Some(0)));
             change(client, output, &prefix, Some(&rule)).await?;
         }
@@ -75,6 +81,7 @@ fn print_list(output: &Output, all: Prefixes) {
         let cells = [Some(output.escaped(&status.prefix).into_owned()), bytes, keys, source, kept, oldest];
         Vec::from(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())))
     };
+
     let head = ["prefix", "bytes", "keys", "quota from", "kept history", "readable from"];
     output.print_response(&all, || render(output, &head, all.prefixes.iter().map(row)));
     output.warn_about(
@@ -90,29 +97,34 @@ pub(super) async fn compact(
     prefix: Option<&str>,
 ) -> Result<(), CliError> {
     let revision = revisions::resolve_typed(client, output, moment, prefix.unwrap_or_default()).await?;
-    output.compacted(&match prefix {
+    let compacted = match prefix {
         Some(prefix) => client.compact_including(prefix, revision).await?,
         None => client.compact(revision).await?,
-    });
+    };
+    output.compacted(&compacted);
+
     match client.prefixes().await {
-        Ok(all) => {
-            for status in all {
-                let (Some(oldest), name) = (status.oldest_revision, output.escaped(&status.prefix)) else {
-                    continue;
-                };
-                if prefix == Some(&status.prefix) {
-                    output.note(&format!("`{name}` is readable from revision {oldest}, and its earlier kept history is discarded; the history of all other keys is compacted too"));
-                } else if oldest < revision {
-                    output.note(&format!(
-                        "`{name}` keeps its earlier history; to discard that too, name it with --prefix"
-                    ));
-                }
-            }
-        }
+        Ok(all) => report_kept_history(output, &all, prefix, revision),
+        // A node before 0.5 has no rules.
         Err(error) if error.cause.code() == Some(Code::NoSuchRoute) => {}
         Err(error) => {
             output.note(&format!("warning: cannot list the prefixes that keep their history: {error}"))
         }
     }
     Ok(())
+}
+
+/// Says what a compaction to `revision` has done to each kept history. It has included only that of `prefix`.
+fn report_kept_history(output: &Output, all: &[PrefixStatus], prefix: Option<&str>, revision: u64) {
+    for status in all {
+        let Some(oldest) = status.oldest_revision else { continue };
+        let name = output.escaped(&status.prefix);
+        if prefix == Some(status.prefix.as_str()) {
+            output.note(&format!("`{name}` is readable from revision {oldest}, and its earlier kept history is discarded; the history of all other keys is compacted too"));
+        } else if oldest < revision {
+            output.note(&format!(
+                "`{name}` keeps its earlier history; to discard that too, name it with --prefix"
+            ));
+        }
+    }
 }

@@ -20,6 +20,7 @@ pub(super) async fn list(client: &Client, output: &Output) -> Result<(), CliErro
             rows.map(|row| row.join("\t")).collect::<Vec<_>>().join("\n")
         }
     });
+
     let anybody = all.iter().find(|principal| principal.credentials.contains(&CredentialKind::Nothing));
     if let Some(anybody) = anybody.filter(|anybody| !anybody.allow.is_empty()) {
         output.note(&format!(

@@ -8,8 +8,11 @@ use crate::cli::output::hints::UndoHint;
 use crate::cli::process::signals::Signals;
 use crate::cli::requests::{kept_history, revisions, undo_space};
 use balsa_wire::problem::Outcome;
+use balsa_wire::revisions::Revisions;
 use balsa_wire::txn::RangeDeletion;
 
+/// The maximum number of keys that `range` requests in one page.
+const PAGE_KEYS_MAX: u32 = 1_000;
 /// The number of keys that `delete-prefix --dry-run` lists.
 const PREVIEW_KEYS: u32 = 10;
 const TO_RESTORE: &str = "to restore the keys";
@@ -27,10 +30,10 @@ pub(super) async fn range(client: &Client, output: &Output, args: RangeArgs) -> 
     if let Some(end) = args.end {
         request = request.end(end);
     }
-    if let Some(revision) =
-        revisions::resolve_if_given(client, output, args.revision, prefix.as_deref().unwrap_or_default())
-            .await?
-    {
+
+    let at =
+        revisions::resolve_if_given(client, output, args.revision, prefix.as_deref().unwrap_or_default());
+    if let Some(revision) = at.await? {
         request = request.revision(revision);
     }
     if args.desc {
@@ -39,18 +42,19 @@ pub(super) async fn range(client: &Client, output: &Output, args: RangeArgs) -> 
     if args.stale {
         request = request.stale();
     }
+
     if args.count {
         output.count(request.count().await?);
         return Ok(());
     }
+
     if args.keys {
         request = request.keys_only();
     }
     let wanted = args.limit.unwrap_or(u64::MAX);
+    request = request.limit(u32::try_from(wanted).unwrap_or(u32::MAX).min(PAGE_KEYS_MAX));
+
     let mut left = wanted;
-    if let Ok(limit) = u32::try_from(left.min(1_000)) {
-        request = request.limit(limit);
-    }
     while let Some(mut page) = request.page().await? {
         page.items.truncate(usize::try_from(left).unwrap_or(usize::MAX));
         left -= page.items.len() as u64;
@@ -59,6 +63,7 @@ pub(super) async fn range(client: &Client, output: &Output, args: RangeArgs) -> 
             break;
         }
     }
+
     if let Some(prefix) = prefix.filter(|prefix| left == wanted && !prefix.is_empty()) {
         output.no_key_with(&prefix);
     }
@@ -70,9 +75,10 @@ pub(super) async fn clear(client: &Client, output: &Output) -> Result<(), CliErr
     undo_space::warn_about_deletion(client, output, "").await;
     let done = client.clear().await?;
     output.cleared(&done);
+
     if done.deleted > 0 {
-        UndoHint::new(client, output, "")
-            .print(TO_RESTORE, &[done.revision..=done.revision].into_iter().collect());
+        let revisions = Revisions::from_iter([done.revision..=done.revision]);
+        UndoHint::new(client, output, "").print(TO_RESTORE, &revisions);
         kept_history::warn_about_overflow(client, output, "").await;
     }
     Ok(())
@@ -90,17 +96,8 @@ pub(super) async fn delete_prefix(
     }
     undo_space::warn_about_deletion(client, output, &prefix).await;
 
-    let range = || client.range().prefix(prefix.as_str());
     if dry_run {
-        let (count, first) = (range().count().await?, range().keys_only().limit(PREVIEW_KEYS).page().await?);
-        let shown = first.map(|page| page.items).unwrap_or_default();
-        output.items(&shown, true, "\n");
-        let more = count.saturating_sub(shown.len() as u64);
-        output.note(&format!(
-            "{count} keys would be deleted{}",
-            if more > 0 { "; only the first ones are listed" } else { "" }
-        ));
-        return Ok(());
+        return preview_deletion(client, output, &prefix).await;
     }
 
     let undo = UndoHint::new(client, output, &prefix);
@@ -109,10 +106,22 @@ pub(super) async fn delete_prefix(
     if done.deleted == 0 {
         output.no_key_with(&prefix);
     }
+
     undo.print(TO_RESTORE, &done.revisions);
     if done.deleted > 0 {
         kept_history::warn_about_overflow(client, output, &prefix).await;
     }
+    Ok(())
+}
+
+async fn preview_deletion(client: &Client, output: &Output, prefix: &str) -> Result<(), CliError> {
+    let count = client.range().prefix(prefix).count().await?;
+    let first_page = client.range().prefix(prefix).keys_only().limit(PREVIEW_KEYS).page().await?;
+
+    let shown = first_page.map(|page| page.items).unwrap_or_default();
+    output.items(&shown, true, "\n");
+    let remark = if count > shown.len() as u64 { "; only the first ones are listed" } else { "" };
+    output.note(&format!("{count} keys would be deleted{remark}"));
     Ok(())
 }
 
@@ -141,6 +150,7 @@ async fn delete_batches(
                 }
                 return Err(stopped(undo, &total, is_known, error.into_partial().into()));
             }
+            // A second signal has abandoned the batch.
             None => return Err(stopped(undo, &total, false, CliError::interrupted())),
         }
     }

@@ -53,6 +53,7 @@ async fn check_health(output: &Output, args: &RegisterArgs, health: &watch::Send
         let mut command = Command::new("/bin/sh");
         command.args(["-c", script]).stdin(Stdio::null()).stdout(Stdio::null());
         command.stderr(if was_failing { Stdio::null() } else { Stdio::inherit() });
+
         let result = check(command, args.check_interval).await;
         if let Err(error) = &result
             && !was_failing

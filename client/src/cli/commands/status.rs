@@ -39,11 +39,8 @@ pub(super) const REMOVED: &str =
 
 pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -> Result<(), CliError> {
     loop {
-        let round = query_all(client, output.format()).await;
-        let mut keys: Keys = round.responses.iter().filter_map(keys_of).collect();
-        let mut backups: Backups = round.responses.iter().filter_map(backups::of).collect();
-        let waits: BTreeMap<u32, String> = round.responses.iter().filter_map(wait_of).collect();
-        let mut report = match best(&round.responses) {
+        let poll = query_all(client, output.format()).await;
+        let mut report = match best(&poll.responses) {
             Some(NodeStatus { state, raw }) => NodeStatus { state: state.clone(), raw: raw.clone() },
             None if args.watch => {
                 output.note("no node answers");
@@ -56,9 +53,11 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
             output.bytes(CLEAR_SCREEN);
         }
 
-        keys.extend(keys_of(&report));
-        backups.extend(backups::of(&report));
-        let (verdict, findings) = merged_verdict(&report, &round.responses, &backups);
+        // Complete the report with what only the other nodes know.
+        let keys: ClusterKeys = poll.responses.iter().chain([&report]).filter_map(keys_of).collect();
+        let backups: Backups = poll.responses.iter().chain([&report]).filter_map(backups::of).collect();
+        let (verdict, findings) = merged_verdict(&report, &poll.responses, &backups);
+
         // JSON output is the node's response, and must agree with the exit code.
         if report.raw.get("verdict").is_some() {
             report.raw["verdict"] = serde_json::json!(verdict);
@@ -67,45 +66,62 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
 
         let verdict = with_name(verdict, &report);
         print_verdict(output, &report, &verdict, &findings);
-        let keys = describe_keys(&report.state.members, &keys, &round.rejecting);
+        let keys = describe_keys(&report.state.members, &keys, &poll.rejecting);
         let is_open = output.status(&report, keys, &backups::describe(&backups));
-        for (address, why) in &round.silent {
-            let why = match why {
-                Cause::NoAnswer { error, .. } => error.clone(),
-                other => other.to_string(),
-            };
-            output.note(&format!("{address} does not answer: {why}"));
-        }
-        for (slot, what) in waits.iter().filter(|(slot, _)| **slot != report.state.slot) {
-            output.note(&format!("slot {slot} is running, and waits for {}", output.escaped(what)));
-        }
-        let conflict = identity::conflict(&round.clusters);
-        match conflict {
+        print_other_nodes(output, &poll, report.state.slot);
+
+        match identity::conflict(&poll.clusters) {
             Some(conflict) if args.check && !args.watch => return Err(CliError::Failed(conflict)),
             Some(conflict) => output.note(&conflict),
             None => {}
         }
-        if args.watch && is_open {
-            tokio::time::sleep(PAUSE).await;
-            continue;
+        if !args.watch || !is_open {
+            return check_health(&report, verdict, &findings, args.check);
         }
-        return match report.state.leader {
-            Some(_) if !args.check || verdict.tone == Tone::Good => Ok(()),
-            // Scripts may look for this message.
-            Some(_) if findings.first().is_some_and(|worst| worst.code == BACKUP_OLD && !worst.is_note()) => {
-                Err(CliError::Failed("scheduled backups are overdue".to_owned()))
-            }
-            Some(_) => Err(CliError::Failed(verdict.title)),
-            None if matches!(report.state.phase, Phase::Founding | Phase::Joining) => {
-                Err(CliError::Failed("there is no leader: this node is not in a cluster yet".to_owned()))
-            }
-            None if report.state.phase == Phase::Removed => Err(CliError::Failed(REMOVED.to_owned())),
-            None => Err(CliError::Failed(
-                "there is no leader: a majority of the voters must be running and able to reach each other"
-                    .to_owned(),
-            )),
-        };
+        tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// Prints the endpoints that did not respond, and what the members other than `reporting_slot` wait for.
+fn print_other_nodes(output: &Output, poll: &Poll, reporting_slot: u32) {
+    for (address, why) in &poll.silent {
+        let why = match why {
+            Cause::NoAnswer { error, .. } => error.clone(),
+            other => other.to_string(),
+        };
+        output.note(&format!("{address} does not answer: {why}"));
+    }
+
+    let waits: BTreeMap<u32, String> = poll.responses.iter().filter_map(wait_of).collect();
+    for (slot, what) in waits.iter().filter(|(slot, _)| **slot != reporting_slot) {
+        output.note(&format!("slot {slot} is running, and waits for {}", output.escaped(what)));
+    }
+}
+
+/// Fails if the cluster has no leader, or if it `must_be_healthy` and is not.
+fn check_health(
+    report: &NodeStatus,
+    verdict: Verdict,
+    findings: &[Finding],
+    must_be_healthy: bool,
+) -> Result<(), CliError> {
+    if report.state.leader.is_none() {
+        let why = match report.state.phase {
+            Phase::Founding | Phase::Joining => "there is no leader: this node is not in a cluster yet",
+            Phase::Removed => REMOVED,
+            _ => "there is no leader: a majority of the voters must be running and able to reach each other",
+        };
+        return Err(CliError::Failed(why.to_owned()));
+    }
+    if !must_be_healthy || verdict.tone == Tone::Good {
+        return Ok(());
+    }
+
+    // Scripts may look for this message.
+    if findings.first().is_some_and(|worst| worst.code == BACKUP_OLD && !worst.is_note()) {
+        return Err(CliError::Failed("scheduled backups are overdue".to_owned()));
+    }
+    Err(CliError::Failed(verdict.title))
 }
 
 /// Asks the nodes why the cluster cannot serve requests, and returns a node's explanation if there is one.
@@ -115,8 +131,8 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
 pub(in crate::cli) async fn outage(endpoints: &str) -> Option<String> {
     let client =
         Client::builder().endpoints(address::endpoints(endpoints)).timeout(OUTAGE_TIMEOUT).build().ok()?;
-    let round = query_all(&client, Format::Json).await;
-    let report = best(&round.responses)?;
+    let poll = query_all(&client, Format::Json).await;
+    let report = best(&poll.responses)?;
     let Verdict { tone, title, text } = with_name(own_verdict(report).0, report);
     (tone == Tone::Bad).then(|| format!("slot {} is running, and reports: {title} {text}", report.state.slot))
 }
@@ -134,6 +150,22 @@ struct Poll {
     clusters: BTreeMap<String, String>,
 }
 
+impl Poll {
+    /// Returns whether the leader has responded, and the other members have nothing to add.
+    fn is_sufficient(&self, format: Format) -> bool {
+        let has_leader = self.responses.iter().any(|report| report.state.role == Role::Leader);
+
+        // Each node knows only its own cluster keys and backup attempts, which only the text lists.
+        let has_keys = |report: &NodeStatus| keys_of(report).is_some_and(|(_, keys)| !keys.is_empty());
+        let needs_all = format == Format::Text
+            && self.responses.iter().any(|report| has_keys(report) || backups::of(report).is_some());
+
+        // Another node may know of a newer backup.
+        let seems_overdue = self.responses.iter().filter_map(backups::of).any(|(_, it)| it.is_overdue());
+        has_leader && !needs_all && !seems_overdue
+    }
+}
+
 /// Queries the configured endpoints and the members that they list.
 ///
 /// Always waits for the configured endpoints. Waits for other members only until the leader has responded,
@@ -141,9 +173,8 @@ struct Poll {
 /// with cluster keys or scheduled backups, which needs every member's response. So do backups that seem
 /// overdue, in any format.
 async fn query_all(client: &Client, format: Format) -> Poll {
-    let (transport, limit) = (client.transport(), STATUS_TIMEOUT.min(client.timeout()));
-    let given = transport.given();
-    let mut known: BTreeSet<String> = given.iter().cloned().collect();
+    let transport = client.transport();
+    let limit = STATUS_TIMEOUT.min(client.timeout());
     let mut requests: JoinSet<(String, Result<BufferedResponse, Cause>)> = JoinSet::new();
     let query = |requests: &mut JoinSet<_>, address: String| {
         let transport = transport.clone();
@@ -153,51 +184,50 @@ async fn query_all(client: &Client, format: Format) -> Poll {
             (address, result)
         });
     };
-    given.iter().for_each(|address| query(&mut requests, address.clone()));
-    let (mut round, mut given_left) = (Poll::default(), given.len());
-    while let Some(asked) = requests.join_next().await {
-        let Ok((address, result)) = asked else { continue };
+
+    let given = transport.given();
+    for address in &given {
+        query(&mut requests, address.clone());
+    }
+
+    let mut poll = Poll::default();
+    let mut known: BTreeSet<String> = given.iter().cloned().collect();
+    let mut given_left = given.len();
+    while let Some(joined) = requests.join_next().await {
+        let Ok((address, result)) = joined else { continue };
         let is_given = given.contains(&address);
         given_left -= usize::from(is_given);
+
         match result.and_then(|response| parse::<NodeStatus>(&response)) {
             // Behind a port-forward, a member's address may lead to an unrelated cluster. Ignore responses
             // from other clusters.
             Ok(report)
-                if !is_given && round.responses.iter().all(|it| it.state.cluster != report.state.cluster) => {
-            }
+                if !is_given && poll.responses.iter().all(|it| it.state.cluster != report.state.cluster) => {}
             Ok(report) => {
                 if is_given && report.state.phase == Phase::Running {
-                    round.clusters.extend(report.state.cluster.clone().map(|cluster| (address, cluster)));
+                    poll.clusters.extend(report.state.cluster.clone().map(|cluster| (address, cluster)));
                 }
                 for member in &report.state.members {
                     if known.insert(member.client_address.clone()) {
                         query(&mut requests, member.client_address.clone());
                     }
                 }
-                round.responses.push(report);
+                poll.responses.push(report);
             }
-            Err(why) if is_given => round.silent.push((address, why)),
+            Err(why) if is_given => poll.silent.push((address, why)),
             Err(why)
                 if why.problem().is_some_and(|problem| problem.code_text() == "credentials_required") =>
             {
-                round.rejecting.insert(address);
+                poll.rejecting.insert(address);
             }
             Err(_) => {}
         }
-        let needs_all = format == Format::Text
-            && round.responses.iter().any(|report| {
-                keys_of(report).is_some_and(|(_, keys)| !keys.is_empty()) || backups::of(report).is_some()
-            });
-        let seems_overdue = round.responses.iter().filter_map(backups::of).any(|(_, it)| it.is_overdue());
-        if given_left == 0
-            && !seems_overdue
-            && !needs_all
-            && round.responses.iter().any(|report| report.state.role == Role::Leader)
-        {
+
+        if given_left == 0 && poll.is_sufficient(format) {
             break;
         }
     }
-    round
+    poll
 }
 
 /// Picks the most authoritative status: from a running member that knows a leader, with the highest term,
@@ -224,7 +254,7 @@ fn wait_of(NodeStatus { state, .. }: &NodeStatus) -> Option<(u32, String)> {
 }
 
 /// The names of the cluster keys that each responding node has loaded, by node ID.
-type Keys = BTreeMap<String, Vec<String>>;
+type ClusterKeys = BTreeMap<String, Vec<String>>;
 
 fn keys_of(NodeStatus { state, raw }: &NodeStatus) -> Option<(String, Vec<String>)> {
     let keys = Security::deserialize(&raw["security"]).map(|security| security.keys);
@@ -234,8 +264,11 @@ fn keys_of(NodeStatus { state, raw }: &NodeStatus) -> Option<(String, Vec<String
 /// Describes which members have loaded which cluster keys (the cluster's shared secrets). Returns `None` if
 /// no member is known to have one. `rejecting` has the addresses of the members that require credentials
 /// which this client lacks.
-fn describe_keys(members: &[Member], keys: &Keys, rejecting: &BTreeSet<String>) -> Option<String> {
-    members.iter().filter_map(|member| keys.get(&member.id)).find(|keys| !keys.is_empty())?;
+fn describe_keys(members: &[Member], keys: &ClusterKeys, rejecting: &BTreeSet<String>) -> Option<String> {
+    if members.iter().filter_map(|member| keys.get(&member.id)).all(Vec::is_empty) {
+        return None;
+    }
+
     let mut slots: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for member in members {
         let names = match keys.get(&member.id) {
@@ -247,6 +280,7 @@ fn describe_keys(members: &[Member], keys: &Keys, rejecting: &BTreeSet<String>) 
         };
         slots.entry(names).or_default().push(member.slot.to_string());
     }
+
     let groups = slots.iter().map(|(names, at)| match at.len() {
         all if all == members.len() => format!("{names} on all members"),
         1 => format!("{names} at slot {}", at[0]),
@@ -293,17 +327,19 @@ fn print_verdict(output: &Output, report: &NodeStatus, verdict: &Verdict, findin
             lines.extend([format!("  {}. {}", at + 1, step.text), format!("     {}", step.run)]);
         }
     }
-    let is_first = report.state.store.revision == 0 && verdict.tone == Tone::Good && findings.is_empty();
-    if is_first {
+
+    let is_unused = report.state.store.revision == 0 && verdict.tone == Tone::Good && findings.is_empty();
+    if is_unused {
         lines.push("It is ready for its first key: balsa put hello world".to_owned());
     }
     let advice = feature_level_advice(&report.state).filter(|_| verdict.tone == Tone::Good);
     lines.extend(advice.clone());
-    let said = lines.iter().map(|line| output.escaped(line)).collect::<Vec<_>>().join("\n");
+
+    let summary = lines.iter().map(|line| output.escaped(line)).collect::<Vec<_>>().join("\n");
     if output.is_terminal() {
-        output.line(&format!("{said}\n"));
+        output.line(&format!("{summary}\n"));
     } else if verdict.tone != Tone::Good || !findings.is_empty() || advice.is_some() {
-        output.note(&said);
+        output.note(&summary);
     }
 }
 

@@ -39,14 +39,7 @@ const BURST_FACTOR: u32 = 10;
 
 /// Runs the command, and returns its exit code.
 pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Result<u8, CliError> {
-    if args.is_directory() {
-        if args.raw || args.nested || args.format.is_some() || args.render.is_some() {
-            let why = "is a directory, which gets one file for each key; name a file to use --raw, --nested, --format or --render";
-            return Err(CliError::Usage(format!("{} {why}", args.file.display())));
-        }
-    } else if args.file.as_os_str() == "-" || args.file.metadata().is_ok_and(|file| !file.is_file()) {
-        return Err(CliError::Usage(format!("{} is not a regular file", args.file.display())));
-    }
+    check_target(&args)?;
     let hooks = Hooks::new(output, &args)?;
     undo_interrupted_check(&args);
 
@@ -64,14 +57,29 @@ pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Res
         problem: None,
         outage: None,
     };
+
     let work = async { if args.once { sync.once().await } else { Err(sync.follow(&reload).await) } };
     let signal = tokio::select! {
         biased;
         signal = stop_signal(&mut signals, (!args.once).then_some(&reload)) => signal,
         done = work => return done.map(|()| 0),
     };
+
     sync.hooks.stop(signal, &mut signals).await;
     Ok(if args.once { by_signal(signal) } else { 0 })
+}
+
+/// Rejects a target that cannot be replaced, and flags that do not apply to it.
+fn check_target(args: &SyncArgs) -> Result<(), CliError> {
+    if args.is_directory() {
+        if args.raw || args.nested || args.format.is_some() || args.render.is_some() {
+            let why = "is a directory, which gets one file for each key; name a file to use --raw, --nested, --format or --render";
+            return Err(CliError::Usage(format!("{} {why}", args.file.display())));
+        }
+    } else if args.file.as_os_str() == "-" || args.file.metadata().is_ok_and(|file| !file.is_file()) {
+        return Err(CliError::Usage(format!("{} is not a regular file", args.file.display())));
+    }
+    Ok(())
 }
 
 /// Rolls back the files that a killed process has left unchecked. This must not wait for the cluster. The
@@ -135,13 +143,13 @@ enum Setback {
     /// The keys or the file have a problem that points to a wrong setup at startup.
     Setup(CliError),
     /// There are no keys, a local file is in the way, or one of the user's commands has failed.
-    Passing(CliError),
+    Transient(CliError),
 }
 
 impl FileSync<'_> {
     async fn once(&mut self) -> Result<(), CliError> {
         let mirror = self.mirror().await?;
-        self.update(&mirror).await.map_err(|(Setback::Setup(error) | Setback::Passing(error))| error)
+        self.update(&mirror).await.map_err(|(Setback::Setup(error) | Setback::Transient(error))| error)
     }
 
     /// Follows the keys forever. An error ends it only at startup.
@@ -157,11 +165,13 @@ impl FileSync<'_> {
             sleep(RETRY_PAUSE_MIN).await;
             self.reread_context();
         };
-        let (mut is_starting, mut retry_pause) = (true, RETRY_PAUSE_MIN);
+
+        let mut is_starting = true;
+        let mut retry_pause = RETRY_PAUSE_MIN;
         loop {
             let pause = match self.update(&mirror).await {
                 Err(Setback::Setup(error)) if is_starting => return error,
-                Err(Setback::Setup(error) | Setback::Passing(error)) => {
+                Err(Setback::Setup(error) | Setback::Transient(error)) => {
                     self.report(error.to_string());
                     self.last_render = None; // the user may correct the template
                     let doubled = RETRY_PAUSE_MAX.min(2 * retry_pause);
@@ -174,6 +184,8 @@ impl FileSync<'_> {
                 }
             };
             is_starting = false;
+
+            // New keys may solve the problem, so a change resets the backoff.
             tokio::select! {
                 has_changed = self.wait(&mut mirror, Instant::now() + pause) => {
                     if has_changed {
@@ -206,12 +218,12 @@ impl FileSync<'_> {
             Ok(Some(rendered)) => rendered,
             Ok(None) => {
                 let hint = if self.args.once { "" } else { ", and --allow-empty is not set" };
-                return Err(Setback::Passing(keeping(format!(
+                return Err(Setback::Transient(keeping(format!(
                     "no key matches `{}`{hint}",
                     self.args.prefix
                 ))));
             }
-            Err(error @ CliError::Read(_)) => return Err(Setback::Passing(error)),
+            Err(error @ CliError::Read(_)) => return Err(Setback::Transient(error)),
             Err(error) => return Err(Setback::Setup(keeping(error))),
         };
 
@@ -236,7 +248,7 @@ impl FileSync<'_> {
             }
             self.hooks.reload().await.map_err(|error| match error {
                 CliError::Usage(_) => Setback::Setup(error),
-                _ => Setback::Passing(error),
+                _ => Setback::Transient(error),
             })?;
             self.is_command_due = false;
         }
@@ -244,7 +256,7 @@ impl FileSync<'_> {
         if obstacles.is_empty() {
             return Ok(());
         }
-        Err(Setback::Passing(CliError::Failed(format!(
+        Err(Setback::Transient(CliError::Failed(format!(
             "{} is current except for `{}`, which Balsa did not write; move that out of the way",
             file.display(),
             Vec::from_iter(obstacles).join("`, `")
@@ -259,7 +271,7 @@ impl FileSync<'_> {
         }
 
         let output =
-            self.hooks.render(script, &input).await.map_err(|error| Setback::Passing(keeping(error)))?;
+            self.hooks.render(script, &input).await.map_err(|error| Setback::Transient(keeping(error)))?;
         self.last_render = Some(RenderRun { input, output: output.clone() });
         Ok(output)
     }
@@ -267,7 +279,7 @@ impl FileSync<'_> {
     async fn update_file(&mut self, contents: &[u8]) -> Result<(), Setback> {
         let SyncArgs { file, mode, check_in_place, .. } = self.args;
         let failed = |error: std::io::Error| cannot_update(file, error);
-        let rejected = |error: CliError| Setback::Passing(keeping(error));
+        let rejected = |error: CliError| Setback::Transient(keeping(error));
 
         if check_in_place.is_some() {
             trial::roll_back(file).map_err(failed)?;
@@ -278,6 +290,7 @@ impl FileSync<'_> {
 
         self.hooks.check(contents).await.map_err(rejected)?;
         if let Some(script) = check_in_place {
+            // If a step fails, dropping the trial restores the old file.
             let trial = Trial::begin(file).map_err(failed)?;
             export::replace(self.output, file, contents, *mode).map_err(Setback::Setup)?;
             self.hooks.check_in_place(script).await.map_err(rejected)?;
@@ -323,7 +336,8 @@ impl FileSync<'_> {
     async fn publish(&mut self, directory: &mut Directory, files: &Files) -> Result<(), Setback> {
         let SyncArgs { file: path, mode, check_in_place, .. } = self.args;
         let failed = |error: anyhow::Error| cannot_update(path, error);
-        let rejected = |error| Setback::Passing(CliError::Failed(format!("{error}; keeping the directory")));
+        let rejected =
+            |error| Setback::Transient(CliError::Failed(format!("{error}; keeping the directory")));
 
         let staged = directory.stage(files, *mode).map_err(failed)?;
         self.hooks.check_path(staged.path()).await.map_err(rejected)?;
@@ -339,7 +353,9 @@ impl FileSync<'_> {
             directory.switch_to(staged).map_err(failed)?;
         }
 
-        files.iter().for_each(|(name, contents)| self.warn_if_exposed(&path.join(name), contents));
+        for (name, contents) in files {
+            self.warn_if_exposed(&path.join(name), contents);
+        }
         Ok(())
     }
 
@@ -371,6 +387,8 @@ impl FileSync<'_> {
                 () = sleep_until(end) => return false,
             }
         }
+
+        // Debounce: a burst of writes leads to one update.
         let settle = self.args.settle;
         let settled = async { while timeout(settle, mirror.changed()).await.is_ok() {} };
         let _ = timeout(settle * BURST_FACTOR, settled).await;

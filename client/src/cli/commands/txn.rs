@@ -18,6 +18,7 @@ pub(super) async fn run(client: &Client, output: &Output, file: &Path) -> Result
             file.display()
         ))
     })?;
+
     let done = client.txn().request(request).await?;
     output.txn(&done);
     if done.succeeded {

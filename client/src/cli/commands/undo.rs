@@ -70,16 +70,20 @@ impl Totals {
 
 pub(super) async fn run(client: &Client, output: &Output, args: UndoArgs) -> Result<(), CliError> {
     let mut request = RevertRequest::default();
-    (request.prefix, request.key) = (args.prefix.unwrap_or_default(), args.key);
+    request.prefix = args.prefix.unwrap_or_default();
+    request.key = args.key;
     request.all_or_nothing = args.all_or_nothing;
     request.revisions = args.revision.iter().flat_map(|set| set.ranges().iter().cloned()).collect();
     if !request.revisions.is_empty() {
         return Undo { client, output, request, is_relative: false }.revert(args.dry_run).await;
     }
+
+    // Without `--revision`, the revisions to revert follow from the history.
     request.revisions = match (args.to, &request.key) {
         (Some(to), key) => {
             let key = key.as_ref().unwrap_or(&request.prefix);
-            after(client, revisions::resolve_typed(client, output, to, key).await?, key).await?
+            let target = revisions::resolve_typed(client, output, to, key).await?;
+            revisions_after(client, target, key).await?
         }
         (None, key) => last_change(client, output, key.as_deref().unwrap_or_default()).await?,
     };
@@ -87,7 +91,7 @@ pub(super) async fn run(client: &Client, output: &Output, args: UndoArgs) -> Res
 }
 
 /// Returns the revisions after `revision`, at which `key` must be readable.
-async fn after(client: &Client, revision: u64, key: &str) -> Result<Revisions, CliError> {
+async fn revisions_after(client: &Client, revision: u64, key: &str) -> Result<Revisions, CliError> {
     revisions::find(client, Moment::Revision(revision), key).await?;
     let newest = client.read::<RevisionTime>("/v1/revision".to_owned()).await?.revision;
     Ok([revision + 1..=newest].into_iter().collect())
@@ -126,10 +130,12 @@ struct Undo<'a> {
 impl Undo<'_> {
     /// Runs `undo --revision`.
     async fn revert(&self, dry_run: bool) -> Result<(), CliError> {
-        let (output, mut related) = (self.output, Revisions::default());
+        let output = self.output;
+        let lists_keys = dry_run || self.request.all_or_nothing;
+        let mut related = Revisions::default();
         let preview = self.preview(dry_run, |batch| {
             related.merge(&batch.related);
-            !(dry_run || self.request.all_or_nothing) || list_keys(output, batch, dry_run)
+            !lists_keys || list_keys(output, batch, dry_run)
         });
         let planned = preview.await;
         if let Err(error) = &planned
@@ -143,6 +149,7 @@ impl Undo<'_> {
         if self.request.all_or_nothing && planned.changed_since + planned.leased > 0 {
             return Err(incomplete());
         }
+
         if dry_run {
             output.note(&format!("nothing was changed; without --dry-run: {}", planned.text()));
         } else {
@@ -150,6 +157,7 @@ impl Undo<'_> {
             output.print_response(&totals, || format!("{}; revision {}", totals.text(), totals.revision));
             self.hint().print("to undo this", &totals.revisions);
         }
+
         if !related.is_empty() {
             let purpose = format!(
                 "warning: this is only a part of an operation, which seems to include {related}; to undo the rest"
@@ -162,11 +170,13 @@ impl Undo<'_> {
 
     /// Runs `undo KEY` and `undo --to`.
     async fn restore(mut self, has_target: bool, dry_run: bool) -> Result<(), CliError> {
-        let (output, mut plan) = (self.output, self.plan(dry_run).await?);
+        let output = self.output;
+        let mut plan = self.plan(dry_run).await?;
         match self.request.key.clone() {
             Some(key) if plan.writes.unwrap_or_default() == 0 && key.ends_with(DELIMITER) => {
                 return Err(no_change(output, &key));
             }
+            // A key that the user has named is reverted even if it had a lease.
             Some(_) if !plan.leased.is_empty() => {
                 self.request.include_leased = true;
                 plan = self.plan(dry_run).await?;
@@ -183,6 +193,7 @@ impl Undo<'_> {
                 warn_about_siblings(output, &self.request.prefix, plan.deleted.iter().map(String::as_str));
             }
         }
+
         let RevertAnswer { put, deleted, writes, .. } = plan;
         let writes = writes.unwrap_or_default();
         if has_target && writes > 0 && !(put.is_empty() && deleted.is_empty()) {
@@ -192,6 +203,7 @@ impl Undo<'_> {
             print_planned(output, put.iter().map(String::as_str), deleted.iter().map(String::as_str));
             return Ok(());
         }
+
         let totals = self.apply(|_| true).await?;
         if self.request.key.is_some() && totals.changed_since > 0 {
             return Err(CliError::Failed(
@@ -230,8 +242,11 @@ impl Undo<'_> {
         is_final: bool,
         mut visit: impl FnMut(&mut RevertAnswer) -> bool,
     ) -> Result<Totals, CliError> {
-        let (mut request, mut totals) = (self.request.clone(), Totals::default());
-        (request.dry_run, request.all_or_nothing) = (true, false);
+        let mut request = self.request.clone();
+        request.dry_run = true;
+        request.all_or_nothing = false;
+
+        let mut totals = Totals::default();
         let mut quotas = QuotaPlan::default();
         while !request.revisions.is_empty() {
             let mut batch = self.send(&request).await.map_err(|error| match error {
@@ -239,6 +254,7 @@ impl Undo<'_> {
                 // A dry run writes nothing.
                 WriteError::Applied(cause) | WriteError::Unknown(cause) => ReadError { cause }.into(),
             })?;
+
             totals.add(&mut batch);
             quotas.add(&batch.quotas)?;
             request.cursor = batch.cursor.take();
@@ -246,33 +262,38 @@ impl Undo<'_> {
                 break;
             }
         }
+
         match totals.denied.take() {
             Some(Denial { detail, .. }) if is_final => {
                 self.output.note(&format!("warning: the real run would be denied: {detail}"))
             }
             Some(denial) => return Err(self.explain(denied(denial))),
-            None if totals.is_empty() => {
-                let RevertRequest { prefix, key, .. } = &self.request;
-                let keys = key
-                    .as_ref()
-                    .map_or_else(|| format!("a key that starts with `{prefix}`"), |key| format!("`{key}`"));
-                self.output.note(&format!(
-                    "warning: none of these revisions has changed {}",
-                    self.output.escaped(&keys)
-                ));
-            }
+            None if totals.is_empty() => self.warn_about_no_change(),
             None => {}
         }
         Ok(totals)
     }
 
+    fn warn_about_no_change(&self) {
+        let keys = match &self.request.key {
+            Some(key) => format!("`{key}`"),
+            None => format!("a key that starts with `{}`", self.request.prefix),
+        };
+        let keys = self.output.escaped(&keys);
+        self.output.note(&format!("warning: none of these revisions has changed {keys}"));
+    }
+
     /// Reverts all batches, and passes each to `visit`. A signal stops the undo after the current batch.
     async fn apply(&self, mut visit: impl FnMut(&RevertAnswer) -> bool) -> Result<Totals, CliError> {
-        let (mut request, mut totals) = (self.request.clone(), Totals::default());
-        let (mut signals, mut reported) = (Signals::for_shutdown()?, Instant::now());
+        let mut request = self.request.clone();
+        let mut totals = Totals::default();
+        let mut signals = Signals::for_shutdown()?;
+        let mut reported = Instant::now();
+
         while !request.revisions.is_empty() {
             let mut batch = match signals.finish(self.send(&request)).await {
                 Some(Ok(batch)) => batch,
+                // Nothing has been written, so the outcome of this batch is that of the command.
                 Some(Err(error)) if error.outcome() == Outcome::NotApplied && totals.revisions.is_empty() => {
                     return Err(self.explain(error.into()));
                 }
@@ -283,14 +304,17 @@ impl Undo<'_> {
                     let is_known = error.outcome() == Outcome::NotApplied;
                     return Err(self.stopped(&totals, is_known, self.explain(error.into_partial().into())));
                 }
+                // A second signal has abandoned the batch.
                 None => return Err(self.stopped(&totals, false, CliError::interrupted())),
             };
+
             totals.add(&mut batch);
             visit(&batch);
             request.cursor = batch.cursor;
             if request.cursor.is_none() {
                 break;
             }
+
             if signals.was_received() {
                 return Err(self.stopped(&totals, true, CliError::interrupted()));
             }
@@ -308,6 +332,7 @@ impl Undo<'_> {
         if matches!(request.revisions.ranges(), [only] if only.start() == only.end()) {
             request.revision = std::mem::take(&mut request.revisions).last();
         }
+
         match self.client.revert(&request).await {
             // With a node before 0.5, only the dry run has checked this.
             Err(WriteError::NotApplied(cause))
@@ -353,7 +378,8 @@ impl Undo<'_> {
 
     /// Prints advice for an error.
     fn explain(&self, error: CliError) -> CliError {
-        let (output, RevertRequest { prefix, key, .. }) = (self.output, &self.request);
+        let output = self.output;
+        let RevertRequest { prefix, key, .. } = &self.request;
         match error.problem() {
             Some(problem) if problem.status == 403 && prefix.is_empty() && key.is_none() => {
                 output.note(
@@ -387,7 +413,10 @@ fn incomplete() -> CliError {
 fn denied(Denial { code, detail }: Denial) -> CliError {
     let about = balsa_wire::problem::all_codes().find(|about| about.code == code);
     let (status, title) = about.map_or((403, ""), |about| (about.status, about.title));
-    let (kind, outcome) = (format!("urn:balsa:problem:{code}"), Some(Outcome::NotApplied));
+
+    // `Code` has no variants for access errors, so the code goes into the problem's type.
+    let kind = format!("urn:balsa:problem:{code}");
+    let outcome = Some(Outcome::NotApplied);
     let problem =
         Problem { kind, status, title: title.to_owned(), outcome, ..Problem::new(Code::Other, detail) };
     WriteError::NotApplied(Cause::Problem(Box::new(problem))).into()

@@ -7,48 +7,19 @@ use crate::cli::output::table::{Cell, size, table};
 use crate::cli::requests::permitted;
 use balsa_wire::access::Right;
 use balsa_wire::prefixes::PrefixStatus;
-use balsa_wire::usage::{Traffic, Usage};
+use balsa_wire::usage::{Traffic, Usage, UsageAnswer};
 
 pub(super) async fn du(client: &Client, output: &Output, prefix: &str) -> Result<(), CliError> {
     permitted::list(client, output, prefix, &[Right::Read], async |prefix| {
         let usage = client.usage(prefix).await?;
-        let row = |name: &str, usage: &Usage| {
-            vec![
-                output.escaped(name).into_owned(),
-                usage.keys.to_string(),
-                bytes(output, usage.bytes),
-                usage.history_versions.to_string(),
-                bytes(output, usage.history_bytes),
-                output.escaped(usage.largest_key.as_deref().unwrap_or("-")).into_owned(),
-            ]
-        };
-        let folders = usage
-            .folders
-            .iter()
-            .map(|folder| row(if folder.prefix == prefix { "(no folder)" } else { &folder.prefix }, folder));
-        let rows = folders.chain([row("(total)", &usage.total)]);
-        output.print_response(&usage, || {
-            render(output, &["prefix", "keys", "bytes", "old versions", "history", "largest key"], rows)
-        });
+        print_usage(output, prefix, &usage);
         if usage.total.keys == 0 && !prefix.is_empty() {
             output.no_key_with(prefix);
         }
+
         // A node before 0.5 has no rules.
         for status in client.prefixes().await.unwrap_or_default() {
-            if !status.prefix.starts_with(prefix) && !prefix.starts_with(&status.prefix) {
-                continue;
-            }
-            let name = output.escaped(&status.prefix);
-            if let [Some(size), Some(keys)] = quota_use(output, &status)
-                && status.keys.is_some()
-            {
-                output.note(&format!("`{name}` has a quota, and uses {keys} keys and a size of {size}"));
-            }
-            if let Some(kept) =
-                status.kept_bytes.filter(|kept| *kept > 0 && status.prefix.len() > prefix.len())
-            {
-                output.note(&format!("`{name}` also keeps a history with a size of {}", bytes(output, kept)));
-            }
+            print_rule(output, prefix, &status);
         }
         if usage.more {
             output.note(
@@ -60,10 +31,52 @@ pub(super) async fn du(client: &Client, output: &Output, prefix: &str) -> Result
     .await
 }
 
+/// Prints a row for each folder below `prefix`, and one for the total.
+fn print_usage(output: &Output, prefix: &str, usage: &UsageAnswer) {
+    let row = |name: &str, usage: &Usage| {
+        vec![
+            output.escaped(name).into_owned(),
+            usage.keys.to_string(),
+            bytes(output, usage.bytes),
+            usage.history_versions.to_string(),
+            bytes(output, usage.history_bytes),
+            output.escaped(usage.largest_key.as_deref().unwrap_or("-")).into_owned(),
+        ]
+    };
+
+    let folders = usage
+        .folders
+        .iter()
+        .map(|folder| row(if folder.prefix == prefix { "(no folder)" } else { &folder.prefix }, folder));
+    let rows = folders.chain([row("(total)", &usage.total)]);
+    output.print_response(usage, || {
+        render(output, &["prefix", "keys", "bytes", "old versions", "history", "largest key"], rows)
+    });
+}
+
+/// Prints the quota and the kept history of a rule, if it concerns keys with `prefix`.
+fn print_rule(output: &Output, prefix: &str, status: &PrefixStatus) {
+    let overlaps = status.prefix.starts_with(prefix) || prefix.starts_with(&status.prefix);
+    if !overlaps {
+        return;
+    }
+
+    let name = output.escaped(&status.prefix);
+    if let [Some(size), Some(keys)] = quota_use(output, status)
+        && status.keys.is_some()
+    {
+        output.note(&format!("`{name}` has a quota, and uses {keys} keys and a size of {size}"));
+    }
+    if let Some(kept) = status.kept_bytes.filter(|kept| *kept > 0 && status.prefix.len() > prefix.len()) {
+        output.note(&format!("`{name}` also keeps a history with a size of {}", bytes(output, kept)));
+    }
+}
+
 pub(super) async fn top(client: &Client, output: &Output, limit: usize) -> Result<(), CliError> {
     let mut top = client.top().await?;
     top.callers.truncate(limit);
     top.prefixes.truncate(limit);
+
     let row = |first: String, Traffic { per_second, .. }: &Traffic, last: String| {
         vec![
             output.escaped(&first).into_owned(),
@@ -84,6 +97,7 @@ pub(super) async fn top(client: &Client, output: &Output, limit: usize) -> Resul
         ]
         .join("\n\n")
     });
+
     for why in &top.missing {
         output.note(&format!("warning: {}", output.escaped(why)));
     }

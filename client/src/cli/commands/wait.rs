@@ -18,6 +18,7 @@ pub(super) async fn wait(
     timeout: Duration,
 ) -> Result<(), CliError> {
     let wanted = args.value.map(|value| value::json(value.into_bytes(), value::QUOTE_IT)).transpose()?;
+
     // The last connection error, or `None` while the key's state is known. When `balsa wait` times out, this
     // error distinguishes a cluster outage from a key that never met the awaited condition.
     let last_failure = RefCell::new(Some(Cause::Deadline));
@@ -26,6 +27,7 @@ pub(super) async fn wait(
     if let (Err(_), Some(cause)) = (&waited, last_failure.take()) {
         return Err(ReadError { cause }.into());
     }
+
     match waited {
         Ok(found) => {
             if let Some(item) = found? {
@@ -62,12 +64,14 @@ async fn until(
     absent: bool,
     last_failure: &RefCell<Option<Cause>>,
 ) -> Result<Option<Item>, CliError> {
-    let fits = |item: Option<&Item>| match (item, wanted) {
+    let is_awaited = |item: Option<&Item>| match (item, wanted) {
         (None, _) => absent,
         (Some(_), None) => !absent,
         (Some(item), Some(wanted)) => has_value(item, wanted),
     };
+
     loop {
+        // The read is retried through an outage, because the caller limits the total time.
         let page = match client.range().start(key).end(format!("{key}\0")).page().await {
             Ok(page) => page,
             Err(error) if is_rejection(&error.cause) => return Err(error.into()),
@@ -77,11 +81,13 @@ async fn until(
             }
         };
         last_failure.take();
+
         let Some(page) = page else { continue };
         let item = page.items.into_iter().next();
-        if fits(item.as_ref()) {
+        if is_awaited(item.as_ref()) {
             return Ok(item);
         }
+
         let mut watch = client.watch_key(key).from(page.revision + 1);
         loop {
             let event = watch.next().await;
@@ -89,13 +95,14 @@ async fn until(
                 Err(WatchError::Failed(cause)) => Some(cause.clone()),
                 _ => None,
             });
+
             let item = match event {
                 Ok(WatchEvent::Put { item, .. }) => Some(item),
                 Ok(WatchEvent::Delete { .. }) => None,
                 Ok(WatchEvent::Progress { .. }) => continue,
                 Err(_) => break, // the watch failed: start over by reading the key
             };
-            if fits(item.as_ref()) {
+            if is_awaited(item.as_ref()) {
                 return Ok(item);
             }
         }

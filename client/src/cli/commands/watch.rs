@@ -29,6 +29,7 @@ pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Re
             output.escaped(key)
         ));
     }
+
     let mut watch = match (&args.key, &args.prefix) {
         (Some(key), _) if args.recursive => client.watch_prefix(key),
         (Some(key), _) => client.watch_key(key),
@@ -45,6 +46,7 @@ pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Re
     if args.prev {
         watch = watch.prev();
     }
+
     let mut left = args.count.unwrap_or(u64::MAX);
     let mut has_begun = false;
     while left > 0 {
@@ -60,6 +62,7 @@ pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Re
             Err(error) => return Err(error.into()),
         };
         has_begun = true;
+
         left -= u64::from(!matches!(event, WatchEvent::Progress { .. }));
         if !output.line(&output.render(&line(&event), || text(output, &event))) {
             break; // standard output is closed

@@ -43,8 +43,9 @@ impl Contexts {
         };
         let invalid =
             |why: &dyn std::fmt::Display| CliError::Usage(format!("cannot read {}: {why}", path.display()));
-        let text = decoded(std::fs::read(&path).map_err(|error| invalid(&error))?)
-            .ok_or_else(|| invalid(&"not text"))?;
+
+        let bytes = std::fs::read(&path).map_err(|error| invalid(&error))?;
+        let text = decoded(bytes).ok_or_else(|| invalid(&"not text"))?;
         let text = text.trim_start_matches(BYTE_ORDER_MARK).trim();
         serde_json::from_str(if text.is_empty() { "{}" } else { text }).map_err(|error| invalid(&error))
     }
@@ -79,11 +80,8 @@ impl Contexts {
 
     pub(in crate::cli) fn path() -> Option<PathBuf> {
         let home = || Some(PathBuf::from(set_variable("HOME")?).join(".config"));
-        let default = || {
-            Some(
-                set_variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?.join("balsa/contexts.json"),
-            )
-        };
+        let config = || set_variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home);
+        let default = || Some(config()?.join("balsa/contexts.json"));
         set_variable("BALSA_CONTEXTS_FILE").map(PathBuf::from).or_else(default)
     }
 }
@@ -96,8 +94,9 @@ impl Context {
             .without_default_token()
             .for_other_cluster();
         if let Some(file) = &self.ca {
-            builder = builder.ca(std::fs::read(file)
-                .map_err(|error| CliError::Usage(format!("cannot read {file}: {error}")))?);
+            let pem = std::fs::read(file)
+                .map_err(|error| CliError::Usage(format!("cannot read {file}: {error}")))?;
+            builder = builder.ca(pem);
         }
         Ok(self.token_file.iter().fold(builder, Builder::token_file))
     }
@@ -105,6 +104,7 @@ impl Context {
 
 /// Creates a client for another context, or for endpoints with the credentials in the variables.
 pub(in crate::cli) fn connect(other: &str, timeout: Duration) -> Result<Client, CliError> {
+    // The name of a context has no colon.
     let builder = if other.contains(':') {
         Client::builder().endpoints(address::endpoints(other)).for_other_cluster()
     } else {

@@ -29,6 +29,7 @@ pub(super) struct Flags<'a> {
     pub(super) cluster: Option<&'a str>,
 }
 
+/// The resolved connection of this process.
 pub(super) struct Connection {
     pub(super) endpoints: String,
     /// The name of the context in use.
@@ -56,20 +57,24 @@ impl Connection {
             flags.context.map(|name| name.trim().to_owned()).or_else(|| set_variable("BALSA_CONTEXT"));
         let variable =
             set_variable("BALSA_ENDPOINTS").filter(|text| address::endpoints(text).next().is_some());
+
+        // Endpoints that a parent command has set give way if this command names another context.
         let parents_context = variable.as_deref().and_then(context_of_parent);
         let is_superseded =
             parents_context.as_ref().zip(named.as_ref()).is_some_and(|(parents, own)| parents != own);
         let given = flags.endpoints.map(str::to_owned).or(variable.clone().filter(|_| !is_superseded));
+
         // The current context applies only if no endpoints are given.
         let selected =
             if named.is_some() || given.is_none() { Contexts::load()?.select(named)? } else { None };
         let (name, context) = selected.unzip();
         let saved = context.as_ref().map(|context| context.endpoints.clone());
-        let endpoints = given.or(saved.clone()).unwrap_or_else(|| DEFAULT_ENDPOINTS.to_owned());
-        let implied_endpoints = variable
-            .filter(|_| parents_context.is_none())
-            .or(saved.clone())
-            .unwrap_or_else(|| DEFAULT_ENDPOINTS.to_owned());
+
+        let or_saved = |endpoints: Option<String>| {
+            endpoints.or_else(|| saved.clone()).unwrap_or_else(|| DEFAULT_ENDPOINTS.to_owned())
+        };
+        let endpoints = or_saved(given);
+        let implied_endpoints = or_saved(variable.filter(|_| parents_context.is_none()));
 
         DEFAULTS.get_or_init(|| defaults(flags, &endpoints, name.as_deref(), context));
         let variables = variables(name.as_deref(), &endpoints);
@@ -85,19 +90,26 @@ impl Connection {
     }
 
     /// Warns about variables that are set but empty, and so leave the choice of the cluster to a default.
-    fn empty_variables(&self, flags: &Flags<'_>) -> impl Iterator<Item = String> {
+    fn empty_variables(&self, flags: &Flags<'_>) -> Vec<String> {
+        // With a flag, the choice of the endpoints is not left to a default.
         let has_flag = flags.endpoints.or(flags.context).is_some();
-        let unused =
-            [("BALSA_CONTEXT", has_flag), ("BALSA_ENDPOINTS", has_flag), ("BALSA_EXPECTED_CLUSTER", false)];
-        let is_empty =
-            |name| std::env::var(name).is_ok_and(|text| address::endpoints(&text).next().is_none());
-        unused.into_iter().filter(move |(name, is_unused)| !is_unused && is_empty(*name)).map(|(name, _)| {
-            let context = self.context.as_ref().map(|name| format!(", context {name}")).unwrap_or_default();
-            format!(
-                "{name} is set but empty, so it is ignored; this command uses {}{context}",
-                self.endpoints
-            )
-        })
+        let relevant: &[&str] = if has_flag {
+            &["BALSA_EXPECTED_CLUSTER"]
+        } else {
+            &["BALSA_CONTEXT", "BALSA_ENDPOINTS", "BALSA_EXPECTED_CLUSTER"]
+        };
+
+        let context = self.context.as_ref().map(|name| format!(", context {name}")).unwrap_or_default();
+        let mut warnings = Vec::new();
+        for name in relevant {
+            if std::env::var(name).is_ok_and(|text| address::endpoints(&text).next().is_none()) {
+                warnings.push(format!(
+                    "{name} is set but empty, so it is ignored; this command uses {}{context}",
+                    self.endpoints
+                ));
+            }
+        }
+        warnings
     }
 }
 
@@ -143,12 +155,14 @@ fn context_of_parent(endpoints: &str) -> Option<String> {
     parent.split_once(' ').filter(|(_, parents)| *parents == endpoints).map(|(context, _)| context.to_owned())
 }
 
+/// Returns the credentials and the expected cluster for every client of this process.
 fn defaults(flags: &Flags<'_>, endpoints: &str, name: Option<&str>, context: Option<Context>) -> Defaults {
     let given = flags.cluster.map(str::to_owned).or_else(|| set_variable("BALSA_EXPECTED_CLUSTER"));
     let Some(Context { endpoints: saved, ca, mut token_file, cluster }) = context else {
         return Defaults { expected_cluster: given.map(ExpectedCluster::new), ..Defaults::default() };
     };
     let mut expected = given.or(cluster.clone()).map(ExpectedCluster::new);
+
     // A context's token is for its cluster only, so other endpoints than its own must show that they belong
     // to it.
     let is_elsewhere =
@@ -173,12 +187,12 @@ fn variables(context: Option<&str>, endpoints: &str) -> Vec<(&'static str, Optio
         let parent = format!("{} {endpoints}", context.unwrap_or_default());
         all.extend([("BALSA_ENDPOINTS", Some(endpoints.into())), (PARENT, Some(parent.into()))]);
     }
+
     // The child may change its directory or its home.
     let files = ["BALSA_CA", "BALSA_TOKEN_FILE"].map(|name| (name, set_variable(name).map(Into::into)));
     for (name, file) in files.into_iter().chain([("BALSA_CONTEXTS_FILE", context.and(Contexts::path()))]) {
-        if let Some(file) =
-            file.and_then(|file| std::path::absolute(file).ok()).filter(|file| Path::is_file(file))
-        {
+        let file = file.and_then(|file| std::path::absolute(file).ok());
+        if let Some(file) = file.filter(|file| Path::is_file(file)) {
             all.push((name, Some(file.into())));
         }
     }

@@ -23,6 +23,7 @@ struct Exclusion {
     globs: Vec<Pattern>,
     /// The globs of the text read as a dotted path, such as `db.*` or jq's `.db.password`.
     slashed_globs: Vec<Pattern>,
+    /// Whether the pattern has covered any key or file so far.
     has_matched: Cell<bool>,
 }
 
@@ -45,6 +46,7 @@ impl Exclusions {
     /// Returns whether a pattern matches a name below the prefix or one of its folders. A pattern may repeat
     /// the prefix.
     pub(in crate::cli) fn covers_name(&self, name: &str) -> bool {
+        // Every pattern is tried, so that none of those that match is reported as unused.
         let mut is_covered = false;
         for pattern in self.patterns.iter().filter(|pattern| pattern.covers(&self.prefix, name)) {
             pattern.has_matched.set(true);
@@ -127,9 +129,9 @@ impl Exclusion {
     fn covers(&self, prefix: &str, name: &str) -> bool {
         let prefix = prefix.trim_start_matches('/');
         let matches = |path: &str| self.globs.iter().any(|glob| glob.matches(path));
+        let repeats_prefix = self.text.starts_with(prefix);
         with_folders(name).any(|path| {
-            matches(path.trim_start_matches('/'))
-                || self.text.starts_with(prefix) && matches(&format!("{prefix}{path}"))
+            matches(path.trim_start_matches('/')) || repeats_prefix && matches(&format!("{prefix}{path}"))
         })
     }
 
@@ -148,6 +150,7 @@ fn with_folders(name: &str) -> impl Iterator<Item = &str> {
 
 /// Returns both meanings of a pattern: that of a shell, and that in which only `*` is special.
 fn globs(text: &str) -> Vec<Pattern> {
+    // The glob library rejects `**` inside a name, so each run of stars becomes one.
     let mut characters = Vec::from_iter(text.chars());
     characters.dedup_by(|one, other| (*one, *other) == ('*', '*'));
     let literal = Vec::from_iter(String::from_iter(characters).split('*').map(Pattern::escape)).join("*");

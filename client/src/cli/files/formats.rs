@@ -59,6 +59,7 @@ pub(in crate::cli) struct Parsed {
     pub(in crate::cli) warnings: Warnings,
 }
 
+/// Renders items as a file. With `nested`, the folders in their keys become the format's own hierarchy.
 pub(in crate::cli) fn write(items: &[Item], format: FileFormat, nested: bool) -> anyhow::Result<String> {
     if nested {
         return write(&nesting::nest(items, format)?, format, false);
@@ -86,17 +87,11 @@ pub(in crate::cli) fn parse(text: &str, name: &Path, given: Option<FileFormat>) 
         None if items::is_detected(text) => FileFormat::Items,
         None => match foreign::read(text, &mut warnings) {
             Ok(Some(items)) => return Ok(Parsed { format: FileFormat::Items, items, warnings }),
-            // A TOML table header or a YAML list can be a JSON array too.
-            Err(error)
-                if by_name(name).is_none()
-                    || !text.trim_start().starts_with('[')
-                    || foreign::mentions_flags(text) =>
-            {
-                return Err(error);
-            }
+            Err(error) if !may_be_named_format(text, name) => return Err(error),
             _ => detect::format(text, name, &mut warnings)?,
         },
     };
+
     check_size(format, text.len())?;
     let items = match format {
         FileFormat::Json => {
@@ -116,11 +111,18 @@ pub(in crate::cli) fn parse(text: &str, name: &Path, given: Option<FileFormat>) 
             object::read(&json)?
         }
     };
+
     let mut seen = HashSet::new();
     for item in items.iter().filter(|item| !seen.insert(&item.key)) {
         warnings.entry(DUPLICATE).or_default().push(item.key.clone());
     }
     Ok(Parsed { format, items, warnings })
+}
+
+/// Returns whether a text that is no valid export of another store may have the format of its file's name. A
+/// TOML table header or a YAML list can be a JSON array too.
+fn may_be_named_format(text: &str, name: &Path) -> bool {
+    by_name(name).is_some() && text.trim_start().starts_with('[') && !foreign::mentions_flags(text)
 }
 
 impl Parsed {
@@ -130,10 +132,11 @@ impl Parsed {
         if flatten && self.format != FileFormat::Items {
             self.items = nesting::flatten(self.items, self.format, &mut self.warnings)?;
         }
-        for item in
-            self.items.iter().filter(|item| is_document(self.format) && value_json(item).contains("${"))
-        {
-            self.warnings.entry(UNEXPANDED).or_default().push(item.key.clone());
+
+        if is_document(self.format) {
+            for item in self.items.iter().filter(|item| value_json(item).contains("${")) {
+                self.warnings.entry(UNEXPANDED).or_default().push(item.key.clone());
+            }
         }
         Ok(self)
     }
@@ -150,37 +153,50 @@ fn child_path(path: &str, name: &str) -> String {
         return path.to_owned();
     }
     let kept = &name[..name.ceil_char_boundary(name.len().min(PATH_BYTES_MAX - path.len()))];
-    format!(
-        "{path}{}{kept}{}",
-        if path.is_empty() { "" } else { "/" },
-        if kept.len() < name.len() { "…" } else { "" }
-    )
+    let separator = if path.is_empty() { "" } else { "/" };
+    let ellipsis = if kept.len() < name.len() { "…" } else { "" };
+    format!("{path}{separator}{kept}{ellipsis}")
 }
 
 /// Reads the file `name` in the encodings and with the line ends that editors save.
 pub(in crate::cli) fn decode(
-    mut source: impl Read,
+    source: impl Read,
     name: &Path,
     given: Option<FileFormat>,
 ) -> anyhow::Result<String> {
-    let (mut bytes, expected) = (Vec::new(), given.or(by_name(name)));
-    if source.by_ref().take(DOCUMENT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > DOCUMENT_BYTES_MAX {
-        // `export` writes JSON by default, whatever the file's name.
-        let format = expected.filter(|_| !bytes.starts_with(b"{")).unwrap_or(FileFormat::Json);
-        check_size(format, bytes.len().max(name.metadata().map_or(0, |file| file.len() as usize)))?;
-        ensure!(bytes[0] != 0, NOT_TEXT);
-        source.take((FILE_BYTES_MAX - DOCUMENT_BYTES_MAX) as u64).read_to_end(&mut bytes)?;
-        check_size(format, bytes.len())?;
-    }
+    let expected = given.or(by_name(name));
+    let bytes = read_limited(source, name, expected)?;
+
     // Like Java's resource bundles, properties fall back to Latin-1.
     let latin1 = (expected == Some(FileFormat::Properties))
         .then(|| bytes.iter().copied().map(char::from).collect::<String>());
     let mut text = decoded(bytes).or(latin1).context("this is not UTF-8 or UTF-16")?;
     ensure!(!text.bytes().take(2).any(|byte| byte == 0), NOT_TEXT);
     text.drain(..text.len() - text.trim_start_matches(BYTE_ORDER_MARK).len());
+
     // In a file that also has bare line feeds, a carriage return is part of a value.
     let is_crlf = text.contains('\r') && text.matches('\n').count() == text.matches("\r\n").count();
     Ok(if is_crlf { text.replace("\r\n", "\n") } else { text })
+}
+
+/// Reads a file up to the size limit of its format. Reading stops early if it is clear that the file is too
+/// large or not text.
+fn read_limited(mut source: impl Read, name: &Path, expected: Option<FileFormat>) -> anyhow::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    source.by_ref().take(DOCUMENT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() <= DOCUMENT_BYTES_MAX {
+        return Ok(bytes);
+    }
+
+    // `export` writes JSON by default, whatever the file's name.
+    let format = expected.filter(|_| !bytes.starts_with(b"{")).unwrap_or(FileFormat::Json);
+    let file_bytes = name.metadata().map_or(0, |file| file.len() as usize);
+    check_size(format, bytes.len().max(file_bytes))?;
+    ensure!(bytes[0] != 0, NOT_TEXT);
+
+    source.take((FILE_BYTES_MAX - DOCUMENT_BYTES_MAX) as u64).read_to_end(&mut bytes)?;
+    check_size(format, bytes.len())?;
+    Ok(bytes)
 }
 
 fn is_nested(format: FileFormat) -> bool {

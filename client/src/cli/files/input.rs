@@ -32,7 +32,8 @@ pub(in crate::cli) fn value_in(file: &Path) -> Result<Vec<u8>, CliError> {
 
 /// Reads a value from a file byte for byte, up to [`VALUE_BYTES_MAX`].
 pub(in crate::cli) fn bytes_in(file: &Path) -> Result<Vec<u8>, CliError> {
-    let (mut bytes, name) = (Vec::new(), file.display());
+    let name = file.display();
+    let mut bytes = Vec::new();
     let read = open(file).and_then(|file| file.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|error| CliError::Usage(format!("cannot read {name}: {error}")))?;
     if bytes.len() as u64 > VALUE_BYTES_MAX {
@@ -48,7 +49,8 @@ pub(in crate::cli) fn open(file: &Path) -> io::Result<Box<dyn Read>> {
 
 /// Reads a text file, or standard input if the path is `-`, and removes any byte order mark.
 pub(in crate::cli) fn text(file: &Path) -> Result<String, CliError> {
-    let (mut bytes, name) = (Vec::new(), file.display());
+    let name = file.display();
+    let mut bytes = Vec::new();
     let read = open(file).and_then(|mut file| file.read_to_end(&mut bytes));
     read.map_err(|error| CliError::Usage(format!("cannot read {name}: {error}")))?;
     let text = decoded(bytes).ok_or_else(|| CliError::Usage(format!("{name} is not UTF-8")))?;

@@ -1,4 +1,4 @@
-//! Showing how values differ, line by line.
+//! Line-by-line diffs of values, for `apply`, `diff` and `history`.
 
 use super::exclude::Exclusions;
 use crate::cli::output::Output;
@@ -44,6 +44,7 @@ pub(in crate::cli) fn print_changes(
         let sides = [old.as_ref(), new.as_ref()];
         let hide_values = hide_values || excluded.hides(key, sides);
         let [old, new] = sides.map(|side| side.filter(|_| !hide_values));
+
         let text = || format!("{action} {}", describe(output, &output.escaped(key), sides, hide_values));
         output.line(&output.render(&Listed { action, key, old, new }, text))
     })
@@ -67,7 +68,7 @@ pub(in crate::cli) fn describe(
         };
         text += &format!(" ({} before, {} now)", kind(one), kind(two));
     }
-    if hide_values { text } else { text + &difference(output, sides) }
+    if hide_values { text } else { text + &differing_lines(output, sides) }
 }
 
 /// Converts an old and a new value to the two texts that a diff compares. JSON strings are compared without
@@ -95,9 +96,10 @@ fn lines(item: &Item) -> String {
 }
 
 /// Returns the lines that differ between an old and a new value, each after a line break.
-pub(in crate::cli) fn difference(output: &Output, sides: [Option<&Item>; 2]) -> String {
+pub(in crate::cli) fn differing_lines(output: &Output, sides: [Option<&Item>; 2]) -> String {
     let [old, new] = comparable(output, sides);
     let all = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old.as_str(), new.as_str());
+
     let mut text = String::new();
     for op in all.grouped_ops(CONTEXT).iter().flatten() {
         for change in all.iter_changes(op) {

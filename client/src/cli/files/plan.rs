@@ -4,7 +4,7 @@
 
 use super::exclude::Exclusions;
 use super::fields;
-use super::formats::{self, PLAIN_TEXT};
+use super::formats::{self, PLAIN_TEXT, Parsed};
 use super::source::{self, Leased, Mode, Source};
 use crate::Client;
 use crate::cli::args::{FileFormat, Hazard, SourceArgs};
@@ -16,7 +16,8 @@ use balsa_wire::kv::Item;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-pub(in crate::cli) struct Plan {
+/// The differences between a file and the stored keys, with the state that they were computed from.
+pub(in crate::cli) struct FilePlan {
     pub(in crate::cli) prefix: String,
     /// The revision at which the keys were read.
     pub(in crate::cli) revision: u64,
@@ -29,7 +30,7 @@ pub(in crate::cli) struct Plan {
     source_hazards: Vec<(Hazard, String)>,
 }
 
-impl Plan {
+impl FilePlan {
     /// Reads the file and then the keys, and warns about likely mistakes in the file.
     pub(in crate::cli) async fn read(
         client: &Client,
@@ -38,19 +39,22 @@ impl Plan {
         files: &[PathBuf],
         source: &SourceArgs,
         mode: Mode,
-    ) -> Result<Plan, CliError> {
+    ) -> Result<FilePlan, CliError> {
         let excluded = Exclusions::new(prefix, &source.exclude)?;
         let Source { mut parsed, is_directory, mut hazards, blank_overlays } =
             source::read(files, source, &excluded, mode)?;
         for (problem, keys) in &parsed.warnings {
             output.warn_about(keys.iter(), problem);
         }
+
         let skipped: Vec<Item> =
             parsed.items.extract_if(.., |entry| excluded.covers_name(&entry.key)).collect();
         output.warn_about(
             skipped.iter().map(|entry| &entry.key),
             "in the file, but left alone because of --exclude",
         );
+
+        // Excluded keys are dropped from both sides, so they are neither written nor pruned.
         let (mut now, revision) = keys::read(client, prefix, None).await?;
         now.retain(|key, _| !excluded.covers_key(key));
         excluded.warn_about_unused(output);
@@ -59,59 +63,31 @@ impl Plan {
         }
         let unleased = now.values().filter(|item| item.lease.is_none());
         let unleased = unleased.map(|item| (item.key.clone(), item.revision)).collect();
-        let (mut wanted, mut left_alone) = (Items::new(), Vec::new());
-        for entry in parsed.items {
-            let key = format!("{prefix}{}", entry.key);
-            let is_leased_now = now.get(&key).is_some_and(|old| old.lease.is_some());
-            if mode.leased != Leased::Included && entry.lease.is_some()
-                || mode.leased == Leased::Untouched && is_leased_now
-            {
-                now.remove(&key);
-                left_alone.push(key);
-                continue;
-            }
-            let item = match now.get(&key) {
-                Some(old) if is_directory && keys::file_bytes(old) == keys::file_bytes(&entry) => old.clone(),
-                old => stored_form(entry, old, parsed.format, source.plain),
-            };
-            wanted.insert(key.clone(), Item { key, ..item });
-        }
+
+        let (wanted, left_alone) = wanted_items(prefix, parsed, is_directory, source.plain, mode, &mut now);
         if mode.leased == Leased::Untouched {
             output.warn_about(left_alone.iter(), "in the file, but left alone because of a TTL or lease");
         }
         warn_about_entries(output, prefix, &now, &wanted);
+
+        // Each key that stays in `now` without being wanted is deleted.
         now.retain(|key, old| {
-            wanted.contains_key(key) || mode.prune && (mode.leased == Leased::Included || old.lease.is_none())
+            let may_prune = mode.prune && (mode.leased == Leased::Included || old.lease.is_none());
+            may_prune || wanted.contains_key(key)
         });
         let pruned = now.keys().filter(|key| !wanted.contains_key(*key));
         excluded.warn_about_nested(output, wanted.keys().chain(pruned));
 
-        // A file may be stored encrypted on purpose, for its readers to decrypt.
-        let is_encrypted = |(hazard, _): &(Hazard, String)| *hazard == Hazard::Encrypted;
-        if hazards.iter().any(is_encrypted) && !source::replaces_plaintext(&now, &wanted) {
-            hazards.retain(|hazard| !is_encrypted(hazard));
-            output.note(
-                "warning: values that SOPS has encrypted are stored encrypted; `sops -d` would decrypt them",
-            );
-        }
-
+        excuse_encryption(output, &mut hazards, &now, &wanted);
         let changes = batch::changes(now, wanted);
-        hazards.extend(blank_overlays.iter().find_map(|path| source::blank_overlay_hazard(path, &changes)));
-        let may_lose_secrets =
-            !blank_overlays.is_empty() && changes.iter().flat_map(fields::losses).next().is_some();
-        if may_lose_secrets {
-            let problem = "this overlay is blank, as after a failed decryption, so no values are shown; if it \
-                           is empty on purpose, put a comment into it";
-            let names = Vec::from_iter(blank_overlays.iter().map(|path| path.display().to_string()));
-            output.warn_about(names.iter(), problem);
-        }
+        let may_lose_secrets = check_blank_overlays(output, &blank_overlays, &changes, &mut hazards);
 
         let large = changes
             .iter()
             .filter(|change| change.value_bytes() > batch::TXN_BYTES_MAX)
             .map(|change| &change.key);
         output.warn_about(large, "larger than 1 MiB, the default limit of a value");
-        Ok(Plan {
+        Ok(FilePlan {
             prefix: prefix.to_owned(),
             revision,
             unleased,
@@ -132,15 +108,20 @@ impl Plan {
         client: &Client,
         at: Option<u64>,
     ) -> Result<Option<String>, CliError> {
+        // Revision 0 cannot be requested, but the store was empty then.
         if at == Some(0) {
             return Ok(self.unleased.keys().next().cloned());
         }
-        let range = client.range().prefix(&self.prefix).keys_only();
-        let items = at.into_iter().fold(range, |range, at| range.revision(at)).await?;
-        let unleased =
-            items.into_iter().filter(|item| item.lease.is_none() && !self.excluded.covers_key(&item.key));
-        let (now, then) =
-            (BTreeMap::from_iter(unleased.map(|item| (item.key, item.revision))), &self.unleased);
+
+        let mut range = client.range().prefix(&self.prefix).keys_only();
+        if let Some(at) = at {
+            range = range.revision(at);
+        }
+        let is_compared = |item: &Item| item.lease.is_none() && !self.excluded.covers_key(&item.key);
+        let items = range.await?.into_iter().filter(is_compared);
+        let now = BTreeMap::from_iter(items.map(|item| (item.key, item.revision)));
+
+        let then = &self.unleased;
         Ok(then.keys().chain(now.keys()).find(|key| then.get(*key) != now.get(*key)).cloned())
     }
 
@@ -167,7 +148,9 @@ impl Plan {
         let mut all = self.source_hazards.clone();
         let deleted = self.deleted().filter(|key| self.unleased.contains_key(*key)).count();
         let existing = self.unleased.len();
-        if 2 * deleted > existing && all.iter().all(|(hazard, _)| *hazard != Hazard::EmptyFile) {
+
+        // Allowing an empty file already allows the deletion of all keys.
+        if 2 * deleted > existing && !self.has_empty_file() {
             all.push((
                 Hazard::MassDelete,
                 format!("this deletes {deleted} of the {existing} keys with the prefix"),
@@ -178,7 +161,11 @@ impl Plan {
 
     /// Returns whether an input is empty by a likely mistake. The differences would then show its secrets.
     pub(in crate::cli) fn lacks_input(&self) -> bool {
-        self.may_lose_secrets || self.source_hazards.iter().any(|(hazard, _)| *hazard == Hazard::EmptyFile)
+        self.may_lose_secrets || self.has_empty_file()
+    }
+
+    fn has_empty_file(&self) -> bool {
+        self.source_hazards.iter().any(|(hazard, _)| *hazard == Hazard::EmptyFile)
     }
 
     /// Warns where `apply` would fail.
@@ -191,6 +178,75 @@ impl Plan {
             ));
         }
     }
+}
+
+/// Returns the items that the file's entries become, and the keys that are left alone because of a lease.
+/// Those are removed from `now`, so that they are not pruned either.
+fn wanted_items(
+    prefix: &str,
+    parsed: Parsed,
+    is_directory: bool,
+    plain: bool,
+    mode: Mode,
+    now: &mut Items,
+) -> (Items, Vec<String>) {
+    let mut wanted = Items::new();
+    let mut left_alone = Vec::new();
+    for entry in parsed.items {
+        let key = format!("{prefix}{}", entry.key);
+        let is_leased_now = now.get(&key).is_some_and(|old| old.lease.is_some());
+        let is_left_alone = match mode.leased {
+            Leased::Included => false,
+            Leased::Skipped => entry.lease.is_some(),
+            Leased::Untouched => entry.lease.is_some() || is_leased_now,
+        };
+        if is_left_alone {
+            now.remove(&key);
+            left_alone.push(key);
+            continue;
+        }
+
+        let item = match now.get(&key) {
+            // A file has no content type, so a key with the same bytes stays as it is.
+            Some(old) if is_directory && keys::file_bytes(old) == keys::file_bytes(&entry) => old.clone(),
+            old => stored_form(entry, old, parsed.format, plain),
+        };
+        wanted.insert(key.clone(), Item { key, ..item });
+    }
+    (wanted, left_alone)
+}
+
+/// Turns the hazard of an encrypted file into a warning, unless the file replaces plaintext. A file may be
+/// stored encrypted on purpose, for its readers to decrypt.
+fn excuse_encryption(output: &Output, hazards: &mut Vec<(Hazard, String)>, now: &Items, wanted: &Items) {
+    let is_encrypted = |(hazard, _): &(Hazard, String)| *hazard == Hazard::Encrypted;
+    if hazards.iter().any(is_encrypted) && !source::replaces_plaintext(now, wanted) {
+        hazards.retain(|hazard| !is_encrypted(hazard));
+        output.note(
+            "warning: values that SOPS has encrypted are stored encrypted; `sops -d` would decrypt them",
+        );
+    }
+}
+
+/// Adds the hazard of a blank overlay, if there is one. Returns whether the changes lose a value that such an
+/// overlay may have provided, and warns if so.
+fn check_blank_overlays(
+    output: &Output,
+    blank_overlays: &[PathBuf],
+    changes: &[Change],
+    hazards: &mut Vec<(Hazard, String)>,
+) -> bool {
+    hazards.extend(blank_overlays.iter().find_map(|path| source::blank_overlay_hazard(path, changes)));
+
+    let may_lose_secrets =
+        !blank_overlays.is_empty() && changes.iter().flat_map(fields::losses).next().is_some();
+    if may_lose_secrets {
+        let problem = "this overlay is blank, as after a failed decryption, so no values are shown; if it \
+                       is empty on purpose, put a comment into it";
+        let names = Vec::from_iter(blank_overlays.iter().map(|path| path.display().to_string()));
+        output.warn_about(names.iter(), problem);
+    }
+    may_lose_secrets
 }
 
 /// Returns the item to store for a file's entry. That is the old item if the entry is its export.
@@ -207,6 +263,7 @@ fn warn_about_entries(output: &Output, prefix: &str, now: &Items, wanted: &Items
     let warn = |problem, applies: &dyn Fn(&Item) -> bool| {
         output.warn_about(matching(wanted.values(), applies), problem)
     };
+
     warn(
         "no slash separates the name from the prefix; end the prefix with a slash to import into a folder",
         &|item| prefix.ends_with(char::is_alphanumeric) && item.key[prefix.len()..].starts_with(|c| c != '/'),
@@ -214,6 +271,7 @@ fn warn_about_entries(output: &Output, prefix: &str, now: &Items, wanted: &Items
     warn("the prefix ends with a slash, and the name starts with another", &|item| {
         prefix.ends_with('/') && item.key[prefix.len()..].starts_with('/')
     });
+
     warn("leases are not imported, so this becomes permanent; --skip-leased leaves it out", &|item| {
         item.lease.is_some() && now.get(&item.key).is_none_or(|old| old.lease.is_none())
     });
@@ -232,9 +290,9 @@ mod tests {
     use super::*;
 
     /// Returns a plan that deletes some of the keys `0` to `3`, or other keys, which have a lease.
-    fn deleting(keys: &[&str]) -> Plan {
+    fn deleting(keys: &[&str]) -> FilePlan {
         let deletion = |key: &&str| Change { key: (*key).to_owned(), old: None, new: None };
-        Plan {
+        FilePlan {
             prefix: String::new(),
             revision: 1,
             unleased: (0..4).map(|key| (key.to_string(), 1)).collect(),
@@ -245,7 +303,7 @@ mod tests {
         }
     }
 
-    fn hazards_of(plan: &Plan) -> Vec<Hazard> {
+    fn hazards_of(plan: &FilePlan) -> Vec<Hazard> {
         plan.hazards().into_iter().map(|(hazard, _)| hazard).collect()
     }
 
@@ -259,7 +317,7 @@ mod tests {
     #[test]
     fn only_an_empty_file_implies_the_deletion_and_hides_the_values() {
         let with =
-            |hazard| Plan { source_hazards: vec![(hazard, String::new())], ..deleting(&["0", "1", "2"]) };
+            |hazard| FilePlan { source_hazards: vec![(hazard, String::new())], ..deleting(&["0", "1", "2"]) };
         assert_eq!(hazards_of(&with(Hazard::EmptyFile)), [Hazard::EmptyFile]);
         assert_eq!(hazards_of(&with(Hazard::Encrypted)), [Hazard::Encrypted, Hazard::MassDelete]);
 
@@ -269,6 +327,6 @@ mod tests {
 
     #[test]
     fn a_blank_overlay_that_loses_values_hides_them() {
-        assert!(Plan { may_lose_secrets: true, ..deleting(&[]) }.lacks_input());
+        assert!(FilePlan { may_lose_secrets: true, ..deleting(&[]) }.lacks_input());
     }
 }

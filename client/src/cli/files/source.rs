@@ -66,12 +66,14 @@ pub(in crate::cli) fn read(
     mode: Mode,
 ) -> Result<Source, CliError> {
     let is_dir = |path: &PathBuf| !is_stdout(path) && path.is_dir();
-    let (is_directory, mut hazards) = (files.iter().any(is_dir), Vec::new());
+    let is_directory = files.iter().any(is_dir);
     if is_directory && (args.format.is_some() || args.flatten) {
         return Err(CliError::Usage(
             "the files of a directory are stored unchanged, without --format or --flatten".to_owned(),
         ));
     }
+
+    let mut hazards = Vec::new();
     let mut read_layer = |path: &PathBuf| {
         if is_directory {
             let parsed = directory::read(path, excluded, &mut hazards)
@@ -91,6 +93,8 @@ pub(in crate::cli) fn read(
         if is_blank {
             blank_overlays.push(path.clone());
         }
+
+        // An empty file may be detected as any format, so merging it could fail.
         if overlay.items.is_empty() {
             parsed.warnings.entry("this overlay has no keys").or_default().push(path.display().to_string());
         } else {
@@ -98,7 +102,9 @@ pub(in crate::cli) fn read(
         }
     }
 
+    // An overlay's keys must not hide that the first file is empty.
     if is_base_empty || parsed.items.is_empty() {
+        // Only `apply` can allow a hazard, so for `import --prune` this is an error.
         if mode.prune && mode.leased != Leased::Untouched {
             return Err(CliError::Usage(
                 "the file has no keys, so --prune would delete everything".to_owned(),
@@ -120,17 +126,18 @@ fn read_file(
     let opened =
         input::open(file).map_err(|error| CliError::Usage(format!("cannot read {name}: {error}")))?;
     let text = formats::decode(opened, file, args.format).map_err(|error| invalid(file, &error, false))?;
+
+    // An unfinished file often fails to parse, and that cause is the more helpful message.
     let found = unfinished::find(&text).map(|(hazard, why)| (hazard, format!("{name}: {why}")));
     let parsed = formats::parse(&text, file, args.format).map_err(|error| match &found {
         Some((_, why)) => CliError::Usage(why.clone()),
         None => invalid(file, &error, mode.hide_values),
     })?;
     hazards.extend(found);
+
     // The output of a failed command, such as `error: connection refused`, is valid YAML too.
-    if mode.prune
-        && parsed.format == FileFormat::Yaml
-        && args.format.or(formats::by_name(file)) != Some(parsed.format)
-    {
+    let is_confirmed = args.format.or(formats::by_name(file)) == Some(FileFormat::Yaml);
+    if mode.prune && parsed.format == FileFormat::Yaml && !is_confirmed {
         let when = if mode.leased == Leased::Untouched { "" } else { "with --prune, " };
         return Err(CliError::Usage(format!(
             "{name} looks like YAML; {when}confirm that with --format yaml"
@@ -154,6 +161,7 @@ fn describe(error: &anyhow::Error, hide_values: bool) -> String {
     if !hide_values {
         return text;
     }
+
     let numbers = text
         .split("line ")
         .skip(1)

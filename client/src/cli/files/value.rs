@@ -74,10 +74,14 @@ fn is_meant_as_json(text: &str) -> bool {
     let ends_word = |c: char| c.is_whitespace() || "{}[],:\"'".contains(c);
     let (word, after) = inner.split_at(inner.find(ends_word).unwrap_or(inner.len()));
     let after = after.trim_start();
+
+    // The bracket is followed by punctuation, or by nothing.
     if word.is_empty() {
         let is_nested = text.starts_with('[') && is_meant_as_json(inner);
         return inner.is_empty() || inner.starts_with(['"', '\'']) || is_nested;
     }
+
+    // The first word stands where JSON has the name of a field, or the element of an array.
     if text.starts_with('{') { after.starts_with(':') } else { after.starts_with(',') || after == "]" }
 }
 
@@ -92,6 +96,7 @@ pub(in crate::cli) fn hint(argument: &str, json: Option<&RawValue>) -> Option<St
     if is_open_file(argument) {
         return Some(format!("`{argument}` was stored as text; `balsa put KEY -` stores standard input"));
     }
+
     let json = json?.get();
     let Ok(text) = serde_json::from_str::<String>(json) else { return number_hint(json) };
     let is_line = text.find('\n').is_some_and(|at| at + 1 == text.len());

@@ -22,13 +22,16 @@ impl<'a> UndoHint<'a> {
 
     /// Prints the command that reverts exactly `revisions`, if there are any.
     pub(in crate::cli) fn print(self, purpose: &str, revisions: &Revisions) {
-        if !revisions.is_empty() {
-            let cluster = self.client.transport().reached_cluster.get();
-            let cluster = cluster.map(|id| format!(" --cluster {id}")).unwrap_or_default();
-            let prefix = prefix_option(self.output, self.prefix);
-            let whole = if self.all_or_nothing { " --all-or-nothing" } else { "" };
-            suggest(self.output, purpose, &format!("undo --revision {revisions}{prefix}{cluster}{whole}"));
+        if revisions.is_empty() {
+            return;
         }
+
+        // In another cluster, the same revisions are other changes.
+        let cluster = self.client.transport().reached_cluster.get();
+        let cluster = cluster.map(|id| format!(" --cluster {id}")).unwrap_or_default();
+        let prefix = prefix_option(self.output, self.prefix);
+        let whole = if self.all_or_nothing { " --all-or-nothing" } else { "" };
+        suggest(self.output, purpose, &format!("undo --revision {revisions}{prefix}{cluster}{whole}"));
     }
 
     /// Prints how to revert an operation that ended early. `is_known` is false if it may have written further
@@ -96,6 +99,7 @@ fn printable<'a>(output: &Output, prefix: &'a str) -> &'a str {
     prefix.split(is_changed).next().unwrap_or_default()
 }
 
+/// Quotes a text for a POSIX shell.
 pub(in crate::cli) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }

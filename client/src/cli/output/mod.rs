@@ -12,7 +12,7 @@ use crate::client::NodeStatus;
 use crate::failover::Measurement;
 use balsa_wire::access::{Anonymous, Security};
 use balsa_wire::backup::BackupAnswer;
-use balsa_wire::cluster::{Member, MemberAddress};
+use balsa_wire::cluster::{ClusterAnswer, Member, MemberAddress};
 use balsa_wire::duration::format_ms;
 use balsa_wire::history::{CompactAnswer, HistoryStatus};
 use balsa_wire::kv::{ClearAnswer, DeleteAnswer, Item, PutAnswer};
@@ -52,12 +52,12 @@ pub(super) struct OutputFailure {
 
 impl Output {
     pub(super) fn new(format: Format) -> Output {
-        let wanted = std::env::var_os("NO_COLOR").is_none_or(|said| said.is_empty());
+        let wants_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         let is_terminal = format == Format::Text && io::stdout().is_terminal();
         Output {
             format,
             is_terminal,
-            colours: wanted && is_terminal,
+            colours: wants_colours && is_terminal,
             has_notes: true,
             failure: Arc::default(),
         }
@@ -130,14 +130,14 @@ impl Output {
         self.write(bytes, true)
     }
 
-    fn write(&self, bytes: &[u8], is_response: bool) -> bool {
+    fn write(&self, bytes: &[u8], is_result: bool) -> bool {
         let mut out = io::stdout().lock();
         match out.write_all(bytes).and_then(|()| out.flush()) {
             Ok(()) => true,
             Err(error) => {
                 if error.kind() != io::ErrorKind::BrokenPipe {
                     // Keep only the first error from writing to standard output.
-                    let _ = self.failure.set(OutputFailure { error, was_result: is_response });
+                    let _ = self.failure.set(OutputFailure { error, was_result: is_result });
                 }
                 false
             }
@@ -250,25 +250,23 @@ impl Output {
             let branch = if response.succeeded { "then" } else { "else" };
             let mut text = format!("{branch} was run, revision {}\n", response.revision);
             for result in &response.results {
-                text += &match result {
-                    OpResult::Get(Some(item)) => {
-                        format!("get {}\t{}\n", self.text(&item.key), self.value(item))
-                    }
-                    OpResult::Get(None) => "get: was absent\n".to_owned(),
-                    OpResult::Put(put) => format!("put {}\n", self.text(&put.key)),
-                    OpResult::Delete(gone) if gone.deleted => format!("deleted {}\n", self.text(&gone.key)),
-                    OpResult::Delete(gone) => format!("delete {}: was absent\n", self.text(&gone.key)),
-                    OpResult::Range(found) => {
-                        let lines = found
-                            .items
-                            .iter()
-                            .map(|item| format!("{}\t{}\n", self.text(&item.key), self.value(item)));
-                        lines.collect::<String>()
-                    }
-                };
+                text += &self.op_result(result);
             }
             text
         });
+    }
+
+    /// Formats the result of one operation of a transaction, as whole lines.
+    fn op_result(&self, result: &OpResult) -> String {
+        let line = |item: &Item| format!("{}\t{}\n", self.text(&item.key), self.value(item));
+        match result {
+            OpResult::Get(Some(item)) => format!("get {}", line(item)),
+            OpResult::Get(None) => "get: was absent\n".to_owned(),
+            OpResult::Put(put) => format!("put {}\n", self.text(&put.key)),
+            OpResult::Delete(gone) if gone.deleted => format!("deleted {}\n", self.text(&gone.key)),
+            OpResult::Delete(gone) => format!("delete {}: was absent\n", self.text(&gone.key)),
+            OpResult::Range(found) => found.items.iter().map(line).collect(),
+        }
     }
 
     pub(super) fn lease(&self, response: &LeaseAnswer) {
@@ -290,12 +288,8 @@ impl Output {
     /// Prints one line per lease, with its owner if it has one. Returns `false` if they could not be written.
     pub(super) fn leases(&self, leases: &[Detailed<LeaseState>]) -> bool {
         leases.iter().all(|lease| {
-            let owner = lease
-                .details
-                .owner
-                .as_ref()
-                .map(|owner| format!("\t{}", self.escaped(owner)))
-                .unwrap_or_default();
+            let owner = lease.details.owner.as_ref();
+            let owner = owner.map(|owner| format!("\t{}", self.escaped(owner))).unwrap_or_default();
             self.print(lease, || format!("{}\t{}{owner}", lease.known.lease, time_left(&lease.known)))
         })
     }
@@ -324,39 +318,13 @@ impl Output {
         backups: &[String],
     ) -> bool {
         self.print(raw, || {
-            let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "none".to_owned());
-            let mut lines = format!(
-                "cluster   {}\nleader    {} at {}\nterm      {}\nlevel     {}\nrevision  {}\ncommitted {}\nasked     {} ({}, {})\n",
-                text(&state.cluster),
-                text(&state.leader),
-                text(&state.leader_address),
-                state.term,
-                state.feature_level,
-                state.store.revision,
-                state.commit_index,
-                text(&state.node),
-                name(&state.role),
-                name(&state.phase),
-            );
-            if let (Some(keys), Ok(Security { anonymous, .. })) = (keys, Security::deserialize(&raw["security"])) {
-                let access = match anonymous {
-                    Anonymous::Nothing => "authentication is required",
-                    Anonymous::Some => "anonymous callers have limited access",
-                    Anonymous::Everything => "anonymous callers have full access",
-                };
-                lines += &format!("security  {access}; cluster key {keys}\n");
-            }
-            if let Ok(HistoryStatus { oldest_time_ms, needs_feature_level }) = HistoryStatus::deserialize(&raw["history"]) {
-                let time = oldest_time_ms.map(|ms| format!("; times are known from {}", balsa_wire::time::format_exactly(ms)));
-                let advice = needs_feature_level.map(|level| {
-                    format!("; `balsa feature-level {level}` records times and authors, but rules out a rollback to 0.2")
-                });
-                let rest = time.or(advice).unwrap_or_default();
-                lines += &format!("history   back to revision {}{rest}\n", raw["oldest_revision"]);
-            }
+            let mut lines = state_lines(state);
+            lines.extend(keys.and_then(|keys| security_line(raw, &keys)));
+            lines.extend(history_line(raw));
             for line in backups {
                 lines += &format!("backups   {}\n", self.escaped(line));
             }
+
             if let Some(waiting) = &state.waiting_for {
                 lines += &format!("waits for {}\n", self.escaped(waiting));
             }
@@ -406,6 +374,7 @@ impl Output {
         self.format
     }
 
+    /// Prints an error to standard error. As JSON, a node's problem document replaces the text.
     pub(super) fn error(&self, text: &str, problem: Option<&Problem>) {
         match (self.format, problem) {
             (Format::Text, _) => self.to_stderr(&format!("balsa: {text}")),
@@ -419,6 +388,7 @@ impl Output {
         }
     }
 
+    /// Formats a response as JSON, or as the text that `text` returns, depending on the output format.
     pub(super) fn render(&self, response: &impl Serialize, text: impl FnOnce() -> String) -> String {
         match self.format {
             Format::Text => text(),
@@ -476,7 +446,9 @@ pub(super) fn name(value: &impl Serialize) -> String {
 }
 
 pub(super) fn backup_text(BackupAnswer { backup, bytes }: &BackupAnswer) -> String {
-    let (revision, keys, cluster) = (backup.revision, backup.keys, &backup.cluster);
+    let revision = backup.revision;
+    let keys = backup.keys;
+    let cluster = &backup.cluster;
     format!("complete: revision {revision}, {keys} keys, {bytes} bytes, cluster {cluster}")
 }
 
@@ -488,6 +460,47 @@ pub(super) fn value_line(item: &Item) -> String {
 pub(super) fn value_text(item: &Item) -> String {
     let value = item.value.as_ref().map(|value| value.get().to_owned());
     value.or_else(|| item.value_base64.clone()).unwrap_or_default()
+}
+
+/// Formats the first lines of a status, which every node has.
+fn state_lines(state: &ClusterAnswer) -> String {
+    let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "none".to_owned());
+    format!(
+        "cluster   {}\nleader    {} at {}\nterm      {}\nlevel     {}\nrevision  {}\ncommitted {}\nasked     {} ({}, {})\n",
+        text(&state.cluster),
+        text(&state.leader),
+        text(&state.leader_address),
+        state.term,
+        state.feature_level,
+        state.store.revision,
+        state.commit_index,
+        text(&state.node),
+        name(&state.role),
+        name(&state.phase),
+    )
+}
+
+fn security_line(status: &serde_json::Value, keys: &str) -> Option<String> {
+    let access = match Security::deserialize(&status["security"]).ok()?.anonymous {
+        Anonymous::Nothing => "authentication is required",
+        Anonymous::Some => "anonymous callers have limited access",
+        Anonymous::Everything => "anonymous callers have full access",
+    };
+    Some(format!("security  {access}; cluster key {keys}\n"))
+}
+
+fn history_line(status: &serde_json::Value) -> Option<String> {
+    let history = HistoryStatus::deserialize(&status["history"]).ok()?;
+    let times = match (history.oldest_time_ms, history.needs_feature_level) {
+        (Some(ms), _) => format!("; times are known from {}", balsa_wire::time::format_exactly(ms)),
+        (None, Some(level)) => {
+            format!(
+                "; `balsa feature-level {level}` records times and authors, but rules out a rollback to 0.2"
+            )
+        }
+        (None, None) => String::new(),
+    };
+    Some(format!("history   back to revision {}{times}\n", status["oldest_revision"]))
 }
 
 fn member_table(members: &[Member], status: &serde_json::Value, colours: bool) -> String {

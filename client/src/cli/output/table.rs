@@ -36,11 +36,13 @@ impl Cell {
 pub(in crate::cli) fn table(head: &[&str], rows: impl Iterator<Item = Vec<Cell>>) -> String {
     let mut lines = vec![head.iter().map(|cell| Cell::plain(*cell)).collect::<Vec<_>>()];
     lines.extend(rows);
+
     let width = |column: usize| {
         let cells = lines.iter().filter_map(|line| line.get(column));
         cells.map(|cell| cell.text.chars().count()).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..head.len()).map(width).collect();
+
     let mut text = String::new();
     for line in &lines {
         let mut shown = String::new();

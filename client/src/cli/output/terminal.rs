@@ -37,6 +37,7 @@ fn escaped(text: &str, keep: impl Fn(&str) -> bool) -> Cow<'_, str> {
     if !text.contains(is_hidden) {
         return text.into();
     }
+
     let mut shown = String::with_capacity(text.len() + 16);
     for (at, c) in text.char_indices() {
         match c {
@@ -65,18 +66,11 @@ fn tokens(json: &str) -> impl Iterator<Item = Token<'_>> {
     std::iter::from_fn(move || {
         let first = rest.chars().next()?;
         let end = match first {
-            '"' => {
-                let mut is_escaped = false;
-                let closing = rest.char_indices().skip(1).find(|(_, c)| {
-                    let closes = *c == '"' && !is_escaped;
-                    is_escaped = *c == '\\' && !is_escaped;
-                    closes
-                });
-                closing.map_or(rest.len(), |(at, _)| at + 1)
-            }
+            '"' => string_length(rest),
             '{' | '}' | '[' | ']' | ',' | ':' => 1,
             _ => rest.find(|c: char| c.is_whitespace() || "{}[],:\"".contains(c)).unwrap_or(rest.len()),
         };
+
         let (part, after) = rest.split_at(end.max(first.len_utf8()));
         rest = after.trim_start();
         Some(match first {
@@ -85,6 +79,18 @@ fn tokens(json: &str) -> impl Iterator<Item = Token<'_>> {
             _ => Token::Word(part),
         })
     })
+}
+
+/// Returns the length of the JSON string at the start of `text`, with both quotes.
+fn string_length(text: &str) -> usize {
+    let mut is_escaped = false;
+    for (at, c) in text.char_indices().skip(1) {
+        if c == '"' && !is_escaped {
+            return at + 1;
+        }
+        is_escaped = c == '\\' && !is_escaped;
+    }
+    text.len()
 }
 
 /// The style of pretty-printed JSON.
@@ -101,7 +107,8 @@ pub(in crate::cli) enum JsonStyle {
 /// Returns the nesting depth down to which `json` can be indented within the size budget. The size of full
 /// indentation is quadratic in the depth.
 fn indented_depth_max(json: &str) -> usize {
-    let (mut depth, mut indent_bytes) = (0usize, 0usize);
+    let mut depth = 0usize;
+    let mut indent_bytes = 0usize;
     for token in tokens(json) {
         match token {
             Token::Sign('{' | '[') => depth += 1,
@@ -111,20 +118,25 @@ fn indented_depth_max(json: &str) -> usize {
         }
         indent_bytes = indent_bytes.saturating_add(2 * depth);
     }
+
     let budget = INDENT_BYTES_PER_BYTE * json.len() + INDENT_BYTES_FREE;
     if indent_bytes <= budget { usize::MAX } else { SHALLOW_DEPTH }
 }
 
 /// Pretty-prints valid JSON. Numbers and strings stay as they are written.
-pub(in crate::cli) fn pretty(json: &str, look: JsonStyle) -> String {
+pub(in crate::cli) fn pretty(json: &str, style: JsonStyle) -> String {
     let depth_max = indented_depth_max(json);
     let mut out = String::with_capacity(2 * json.len());
     let mut tokens = tokens(json).peekable();
-    let (mut depth, mut before) = (0usize, None);
+    let mut depth = 0usize;
+    let mut previous = None;
+
     while let Some(token) = tokens.next() {
-        let opens = matches!(before, Some(Token::Sign('{' | '[')));
+        // A line starts after a comma or an opening bracket, and at a closing one. `{}` and `[]` stay
+        // together.
+        let opens = matches!(previous, Some(Token::Sign('{' | '[')));
         let closes = matches!(token, Token::Sign('}' | ']'));
-        let starts_line = opens != closes || before == Some(Token::Sign(','));
+        let starts_line = opens != closes || previous == Some(Token::Sign(','));
         let is_indented = depth <= depth_max;
         if closes {
             depth = depth.saturating_sub(1);
@@ -133,11 +145,12 @@ pub(in crate::cli) fn pretty(json: &str, look: JsonStyle) -> String {
             out.push('\n');
             out.extend(std::iter::repeat_n("  ", depth));
         }
-        before = Some(token);
+        previous = Some(token);
+
         let (paint, part) = match token {
             Token::Sign(':') => ("", Cow::Borrowed(": ")),
             Token::Sign(sign) => ("", Cow::Owned(sign.to_string())),
-            Token::Text(text) if look == JsonStyle::File => ("", Cow::Borrowed(text)),
+            Token::Text(text) if style == JsonStyle::File => ("", Cow::Borrowed(text)),
             Token::Text(text) if tokens.peek() == Some(&Token::Sign(':')) => (NAME, visible(text)),
             Token::Text(text) => (TEXT, visible(text)),
             Token::Word(word) if word.starts_with(|c: char| c.is_ascii_digit() || c == '-') => {
@@ -145,11 +158,12 @@ pub(in crate::cli) fn pretty(json: &str, look: JsonStyle) -> String {
             }
             Token::Word(word) => (WORD, Cow::Borrowed(word)),
         };
-        if look == JsonStyle::Coloured && !paint.is_empty() {
+        if style == JsonStyle::Coloured && !paint.is_empty() {
             let _ = write!(out, "{paint}{part}{PLAIN}");
         } else {
             out.push_str(&part);
         }
+
         if matches!(token, Token::Sign('{' | '[')) {
             depth += 1;
         }

@@ -70,6 +70,7 @@ impl ChildProcess {
     ) -> Result<ChildProcess, CliError> {
         connection::pass_to(command.as_std_mut());
         balsa_sys::tie_to_parent(command.as_std_mut());
+
         let program = command.as_std().get_program().display().to_string();
         let failed = |why: &dyn std::fmt::Display| CliError::Usage(format!("cannot run {program}: {why}"));
         let child = command.kill_on_drop(true).spawn().map_err(|error| failed(&error))?;
@@ -79,24 +80,7 @@ impl ChildProcess {
             .ok_or_else(|| failed(&"it has no ID"))?;
 
         let target = if has_group { -pid.as_raw_pid() } else { pid.as_raw_pid() };
-        // Under another lock, this process is killed only when that lock has no time left.
-        let orphan_grace =
-            if std::env::var_os(TOKEN_VARIABLE).is_some() { Duration::ZERO } else { orphan_grace };
-        let mut guard = Command::new("/bin/sh");
-        guard.args([
-            "-c",
-            GUARD,
-            "balsa-guard",
-            &target.to_string(),
-            &orphan_grace.as_secs_f32().to_string(),
-        ]);
-        guard
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .process_group(0)
-            .kill_on_drop(true);
-        let guard = guard.spawn().ok();
+        let guard = start_guard(target, orphan_grace);
 
         Ok(ChildProcess {
             _awaited: Awaited::new(guard.iter().chain([&child]).filter_map(Child::id).collect()),
@@ -131,6 +115,7 @@ impl ChildProcess {
         self.was_signalled |= received.is_fatal();
         self.was_terminated |= received.is(Signal::TERM);
         self.was_asked_to_stop |= received.asks_to_stop();
+
         // The terminal signals all processes of this group, and a second Ctrl-C makes many programs skip
         // their cleanup.
         if self.has_group || !received.is_from_terminal {
@@ -152,7 +137,8 @@ impl ChildProcess {
         signals: &mut Signals,
         kill_deadline: impl Future<Output = ()>,
     ) -> Result<(ExitStatus, bool), CliError> {
-        let (mut kill_deadline, mut exited) = (std::pin::pin!(kill_deadline), None);
+        let mut kill_deadline = std::pin::pin!(kill_deadline);
+        let mut exited = None;
         loop {
             match exited {
                 Some(status) if !self.has_descendants() => return Ok((status, false)),
@@ -160,6 +146,7 @@ impl ChildProcess {
                 Some(_) => self.terminate(),
                 None => {}
             }
+
             tokio::select! {
                 status = self.wait(), if exited.is_none() => exited = Some(status?),
                 () = tokio::time::sleep(POLL_INTERVAL), if exited.is_some() => {}
@@ -167,6 +154,7 @@ impl ChildProcess {
                 () = &mut kill_deadline => break,
             }
         }
+
         self.kill();
         Ok((self.wait().await?, true))
     }
@@ -189,6 +177,20 @@ impl ChildProcess {
             balsa_sys::send_signal(self.pid.as_raw_pid(), signal);
         }
     }
+}
+
+/// Starts the [`GUARD`] of a process, or of a group if `target` is negative. Its input is a pipe that only
+/// this process holds, so the input ends however this process dies.
+fn start_guard(target: i32, orphan_grace: Duration) -> Option<Child> {
+    // Under another lock, this process is killed only when that lock has no time left.
+    let grace = if std::env::var_os(TOKEN_VARIABLE).is_some() { Duration::ZERO } else { orphan_grace };
+
+    let mut guard = Command::new("/bin/sh");
+    guard.args(["-c", GUARD, "balsa-guard", &target.to_string(), &grace.as_secs_f32().to_string()]);
+    guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+
+    // The guard must survive a signal to this process's group.
+    guard.process_group(0).kill_on_drop(true).spawn().ok()
 }
 
 /// Converts an exit status to the exit code that a shell would report.

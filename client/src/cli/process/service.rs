@@ -62,6 +62,7 @@ impl<'a> Service<'a> {
         if balsa_sys::is_background_job() {
             command.stdin(Stdio::null());
         }
+
         // The service dies at once with this process, whose own supervisor may start a replacement.
         let process = ChildProcess::start_session(command.into(), Duration::ZERO)?;
         Ok(Service { process, signals, kill_after: args.kill_after })

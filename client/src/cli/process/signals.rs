@@ -16,6 +16,7 @@ const SUSPENDS: [Signal; 3] = [Signal::TSTP, Signal::TTIN, Signal::TTOU];
 /// The highest signal number on any supported system.
 const NUMBER_MAX: i32 = 64;
 
+/// The listeners for a set of signals.
 pub(in crate::cli) struct Signals {
     listeners: Vec<(i32, unix::Signal)>,
     had_terminal: bool,
@@ -59,6 +60,7 @@ impl Signals {
     pub(in crate::cli) fn for_child() -> Result<Signals, CliError> {
         static NOTING: Once = Once::new();
         NOTING.call_once(balsa_sys::note_terminal_signals);
+
         let has_terminal = has_terminal();
         let is_left_alone =
             |number: &i32| is_among(*number, &OWN) || has_terminal && is_among(*number, &SUSPENDS);
@@ -83,6 +85,7 @@ impl Signals {
             if !is_required && Signal::from_named_raw(number).is_some_and(balsa_sys::ignores) {
                 continue;
             }
+
             match unix::signal(SignalKind::from_raw(number)) {
                 Ok(listener) => listeners.push((number, listener)),
                 Err(error) if is_required => {
@@ -124,6 +127,7 @@ impl Signals {
             ready.map_or(Poll::Pending, Poll::Ready)
         });
         let number = number.await;
+
         let is_terminal_gone = self.had_terminal && !has_terminal();
         Received { number, is_from_terminal: balsa_sys::was_from_terminal(number), is_terminal_gone }
     }

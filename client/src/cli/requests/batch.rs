@@ -25,7 +25,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// How long to wait for a node to catch up before its feature level is believed, and how often to ask.
+/// How long to wait for a node to catch up before its feature level is believed, and the polling interval.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(30);
 const CATCH_UP_POLL: Duration = Duration::from_millis(50);
 
@@ -55,8 +55,11 @@ impl Change {
         self.old.as_ref()?.lease.filter(|_| self.new.is_some())
     }
 
+    /// Returns the put operation, or `None` for a delete.
     fn put(&self) -> Option<PutOp> {
         let item = self.new.clone()?;
+
+        // A node shows raw text as a JSON string, but a write must send all raw values in base64.
         let text = item.content_type.as_ref().and_then(|_| item.json::<String>().ok());
         Some(PutOp {
             key: self.key.clone(),
@@ -67,9 +70,14 @@ impl Change {
         })
     }
 
+    /// Returns the size of the new value as it is stored. For a raw value, it is rounded up to a multiple
+    /// of 3.
     pub(in crate::cli) fn value_bytes(&self) -> usize {
         let Some(put) = self.put() else { return 0 };
-        put.value.map_or(put.value_base64.map_or(0, |text| text.len() / 4 * 3), |value| value.get().len())
+        match put.value {
+            Some(json) => json.get().len(),
+            None => put.value_base64.map_or(0, |text| text.len() / 4 * 3),
+        }
     }
 }
 
@@ -83,6 +91,7 @@ pub(in crate::cli) fn changes(mut now: Items, wanted: Items) -> Vec<Change> {
             all.push(Change { key, old, new: Some(new) });
         }
     }
+
     all.extend(now.into_iter().map(|(key, old)| Change { key, old: Some(old), new: None }));
     all
 }
@@ -96,7 +105,7 @@ pub(in crate::cli) async fn replace(
     new: Item,
 ) -> Result<Option<u64>, WriteError> {
     let change = Change { key: new.key.clone(), old: old.cloned(), new: Some(new) };
-    Writer { client, output, operation: None, has_bulk: false }.small(&[&change]).await
+    Writer { client, output, operation: None, has_bulk: false }.write_without_bulk(&[&change]).await
 }
 
 /// Returns whether the cluster's feature level allows bulk writes. A restarted node reports an old level
@@ -136,20 +145,21 @@ impl<'a> Writer<'a> {
         into_batches(changes, self.has_bulk)
     }
 
+    /// Writes a batch as a bulk write, optionally on the condition that a prefix is unchanged.
     pub(in crate::cli) async fn bulk(
         &self,
-        part: &[&Change],
+        batch: &[&Change],
         unchanged: Option<Unchanged>,
     ) -> Result<Option<u64>, WriteError> {
-        let mut request = bulk_request(part);
+        let mut request = bulk_request(batch);
         request.unchanged = unchanged;
         unless_conflict(self.post::<BulkAnswer>("/v1/bulk", &request).await.map(|done| done.revision))
     }
 
     /// Fails if the cluster would reject a batch for its permissions, limits or space, and returns its
     /// effects on the quotas. A node before 0.5 cannot tell.
-    pub(in crate::cli) async fn check(&self, part: &[&Change]) -> Result<Vec<QuotaEffect>, WriteError> {
-        let mut body = bulk_request(part);
+    pub(in crate::cli) async fn dry_run(&self, batch: &[&Change]) -> Result<Vec<QuotaEffect>, WriteError> {
+        let mut body = bulk_request(batch);
         body.dry_run = true;
         let request = with_json(Method::POST, "/v1/bulk".to_owned(), Retry::Idempotent, &body)?;
         match self.client.write::<BulkAnswer>(&request).await {
@@ -160,14 +170,19 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Writes a batch without a bulk write.
-    pub(in crate::cli) async fn small(&self, part: &[&Change]) -> Result<Option<u64>, WriteError> {
-        let (change, mut put) = match part {
+    /// Writes a batch as a transaction, or as a PUT request if it is a single key that keeps its lease.
+    pub(in crate::cli) async fn write_without_bulk(
+        &self,
+        batch: &[&Change],
+    ) -> Result<Option<u64>, WriteError> {
+        let (change, mut put) = match batch {
             [change] if let Some(put) = change.put().filter(|put| put.lease.is_some()) => (change, put),
-            _ => return self.transact(part, &BTreeMap::new()).await,
+            _ => return self.transact(batch, &BTreeMap::new()).await,
         };
+
+        // A PUT request would lose this content type, so try a transaction first.
         if !put.content_type.as_deref().is_none_or(is_kept_by_put) {
-            match self.transact(part, &BTreeMap::new()).await {
+            match self.transact(batch, &BTreeMap::new()).await {
                 // Fall back to a plain PUT: a transaction cannot name the private lease of a key with a TTL,
                 // or another caller's lease.
                 Err(error)
@@ -175,19 +190,18 @@ impl<'a> Writer<'a> {
                 }
                 outcome => return outcome,
             }
+
             let key = self.output.escaped(&put.key);
             self.output.note(&format!("to keep its lease, `{key}` gets the content type {OCTET_STREAM}"));
             put.content_type = Some(OCTET_STREAM.to_owned());
         }
+
         let request = match &put.value {
             Some(value) => self.client.put(put.key.as_str(), value),
             None => {
                 let bytes = put.value_base64.as_deref().and_then(base64::decode).unwrap_or_default();
-                self.client.put_raw(
-                    put.key.as_str(),
-                    put.content_type.as_deref().unwrap_or(OCTET_STREAM),
-                    bytes,
-                )
+                let content_type = put.content_type.as_deref().unwrap_or(OCTET_STREAM);
+                self.client.put_raw(put.key.as_str(), content_type, bytes)
             }
         };
         let done = request.if_revision(change.revision()).keep_lease().send(self.operation).await;
@@ -197,14 +211,13 @@ impl<'a> Writer<'a> {
     /// Writes a transaction. As far as they fit, it also checks the revisions of the `other` keys.
     pub(in crate::cli) async fn transact(
         &self,
-        part: &[&Change],
+        batch: &[&Change],
         other: &BTreeMap<String, u64>,
     ) -> Result<Option<u64>, WriteError> {
-        let other = other.iter().filter(|(key, _)| part.iter().all(|change| change.key != **key));
-        let revisions = part
-            .iter()
-            .map(|change| (&change.key, change.revision()))
-            .chain(other.map(|(key, at)| (key, *at)));
+        let own = batch.iter().map(|change| (&change.key, change.revision()));
+        let other = other.iter().filter(|(key, _)| batch.iter().all(|change| change.key != **key));
+        let revisions = own.chain(other.map(|(key, revision)| (key, *revision)));
+
         let condition = |(key, revision): (&String, u64)| Condition {
             key: Some(key.clone()),
             revision: Some(revision),
@@ -215,9 +228,10 @@ impl<'a> Writer<'a> {
         };
         let request = TxnRequest {
             conditions: revisions.take(TXN_OPS_MAX).map(condition).collect(),
-            then: part.iter().map(op).collect(),
+            then: batch.iter().map(op).collect(),
             otherwise: Vec::new(),
         };
+
         let response: TxnAnswer = self.post("/v1/txn", &request).await?;
         Ok(response.succeeded.then_some(response.revision))
     }
@@ -229,13 +243,17 @@ impl<'a> Writer<'a> {
     }
 }
 
-fn bulk_request(part: &[&Change]) -> BulkRequest {
+fn bulk_request(batch: &[&Change]) -> BulkRequest {
     let mut request = BulkRequest::default();
-    for change in part {
-        let (put, mut sent) = (change.put().unwrap_or_default(), BulkChange::default());
-        (sent.key, sent.revision, sent.delete) =
-            (change.key.clone(), change.revision(), change.new.is_none());
-        (sent.value, sent.value_base64, sent.content_type) = (put.value, put.value_base64, put.content_type);
+    for change in batch {
+        let put = change.put().unwrap_or_default();
+        let mut sent = BulkChange::default();
+        sent.key.clone_from(&change.key);
+        sent.revision = change.revision();
+        sent.delete = change.new.is_none();
+        sent.value = put.value;
+        sent.value_base64 = put.value_base64;
+        sent.content_type = put.content_type;
         request.changes.push(sent);
     }
     request
@@ -251,26 +269,38 @@ fn unless_conflict(written: Result<u64, WriteError>) -> Result<Option<u64>, Writ
 /// Splits the changes into batches. A transaction has no option to keep a key's lease, so such a put then
 /// gets its own batch.
 fn into_batches(changes: &[Change], has_bulk: bool) -> VecDeque<Vec<&Change>> {
-    let (changes_max, bytes_max) =
-        if has_bulk { (bulk::CHANGES_MAX, bulk::BYTES) } else { (TXN_OPS_MAX, TXN_BYTES_MAX) };
+    let changes_max = if has_bulk { bulk::CHANGES_MAX } else { TXN_OPS_MAX };
+    let bytes_max = if has_bulk { bulk::BYTES } else { TXN_BYTES_MAX };
     let (alone, together): (Vec<&Change>, Vec<&Change>) =
         changes.iter().partition(|change| !has_bulk && change.lease().is_some());
-    let (mut parts, mut bytes) = (VecDeque::new(), 0);
+
+    let mut batches: VecDeque<Vec<&Change>> = VecDeque::new();
+    let mut batch_bytes = 0;
     for change in together {
-        let content_type =
-            change.new.as_ref().and_then(|new| new.content_type.as_ref()).map_or(0, String::len);
-        let size = change.value_bytes() + if has_bulk { change.key.len() + content_type } else { 0 };
-        bytes += size;
-        match parts.back_mut() {
-            Some(part) if Vec::len(part) < changes_max && bytes <= bytes_max => part.push(change),
+        let bytes = counted_bytes(change, has_bulk);
+        match batches.back_mut() {
+            Some(batch) if batch.len() < changes_max && batch_bytes + bytes <= bytes_max => {
+                batch.push(change);
+                batch_bytes += bytes;
+            }
             _ => {
-                bytes = size;
-                parts.push_back(vec![change]);
+                batches.push_back(vec![change]);
+                batch_bytes = bytes;
             }
         }
     }
-    parts.extend(alone.into_iter().map(|change| vec![change]));
-    parts
+
+    batches.extend(alone.into_iter().map(|change| vec![change]));
+    batches
+}
+
+/// Returns the size of a change in a batch. Only the limit of a bulk write includes keys and content types.
+fn counted_bytes(change: &Change, has_bulk: bool) -> usize {
+    if !has_bulk {
+        return change.value_bytes();
+    }
+    let content_type = change.new.as_ref().and_then(|new| new.content_type.as_ref());
+    change.value_bytes() + change.key.len() + content_type.map_or(0, String::len)
 }
 
 /// Returns whether a PUT request stores its body under this content type. Values of any other content type

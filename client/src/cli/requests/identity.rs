@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 /// delays a command only briefly.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
 
-/// Returns the ID of the cluster. That needs no permission.
+/// Returns the ID of the cluster, which any caller may request.
 pub(in crate::cli) async fn cluster_id(client: &Client) -> Result<String, CliError> {
     let request = plain(Method::GET, IDENTITY_PATH.to_owned(), Retry::Idempotent);
     let response = client
@@ -35,6 +35,7 @@ pub(in crate::cli) async fn announce(client: &Client, output: &Output) {
     let id = text(&response.headers, header::CLUSTER).unwrap_or_default();
     let name = parse::<Outlook>(&response).ok().and_then(|outlook| outlook.name);
     let cluster = name.map_or_else(|| id.to_owned(), |name| format!("{} ({id})", output.escaped(&name)));
+
     let context = Connection::current().and_then(|connection| connection.context.as_ref());
     let context = context.map(|name| format!(", context {name}")).unwrap_or_default();
     output.note(&format!("using cluster {cluster} at {}{context}", response.endpoint));
@@ -50,10 +51,15 @@ pub(in crate::cli) async fn mismatch(client: &Client) -> Option<String> {
 /// Fails unless every endpoint shows that it belongs to the expected cluster, for a command that sends its
 /// own requests.
 pub(in crate::cli) async fn verify_all(client: &Client) -> Result<(), CliError> {
-    let (transport, request) =
-        (client.transport(), plain(Method::GET, "/v1/cluster".to_owned(), Retry::Idempotent));
-    for endpoint in transport.given().iter().filter(|_| transport.expected_cluster.is_some()) {
+    let transport = client.transport();
+    if transport.expected_cluster.is_none() {
+        return Ok(());
+    }
+
+    let request = plain(Method::GET, "/v1/cluster".to_owned(), Retry::Idempotent);
+    for endpoint in &transport.given() {
         match transport.send_once(endpoint, &request, client.timeout()).await {
+            // An error response has passed the check of the cluster too.
             Ok(_) | Err(Cause::Problem(_)) => {}
             Err(Cause::Invalid(mismatch)) => return Err(CliError::Usage(mismatch)),
             Err(cause) => return Err(ReadError { cause }.into()),
@@ -68,6 +74,7 @@ pub(in crate::cli) async fn check_one_cluster(client: &Client) -> Result<(), Cli
     if client.transport().given().len() < 2 {
         return Ok(());
     }
+
     let cluster = |response: BufferedResponse| {
         Some((response.endpoint, text(&response.headers, header::CLUSTER)?.to_owned()))
     };
@@ -90,21 +97,24 @@ pub(in crate::cli) fn conflict(clusters: &BTreeMap<String, String>) -> Option<St
 /// Nodes without a leader are left out: after `recover`, former members may still run under the old cluster
 /// ID.
 async fn survey(client: &Client, path: &str, wanted: usize) -> Vec<BufferedResponse> {
-    let (mut requests, limit) =
-        (JoinSet::new(), (client.timeout() / 3).max(STRAGGLER_WAIT).min(client.timeout()));
+    let limit = (client.timeout() / 3).max(STRAGGLER_WAIT).min(client.timeout());
+    let mut requests = JoinSet::new();
     for endpoint in client.transport().given() {
-        let (transport, request) =
-            (client.transport().clone(), plain(Method::GET, path.to_owned(), Retry::Idempotent));
+        let transport = client.transport().clone();
+        let request = plain(Method::GET, path.to_owned(), Retry::Idempotent);
         requests.spawn(async move { transport.send_once(&endpoint, &request, limit).await });
     }
-    let (started, mut responses) = (Instant::now(), Vec::new());
+
+    let started = Instant::now();
     let mut deadline = started + limit;
+    let mut responses = Vec::new();
     while responses.len() < wanted
         && let Ok(Some(ended)) = timeout_at(deadline, requests.join_next()).await
     {
-        if let Ok(Ok(response)) = ended {
-            deadline = deadline.min(Instant::now() + started.elapsed() + STRAGGLER_WAIT);
-            responses.extend(response.headers.contains_key(header::LEADER).then_some(response));
+        let Ok(Ok(response)) = ended else { continue };
+        deadline = deadline.min(Instant::now() + started.elapsed() + STRAGGLER_WAIT);
+        if response.headers.contains_key(header::LEADER) {
+            responses.push(response);
         }
     }
     responses

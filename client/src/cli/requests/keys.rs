@@ -15,13 +15,19 @@ pub(in crate::cli) async fn read(
     prefix: &str,
     revision: Option<u64>,
 ) -> Result<(Items, u64), CliError> {
-    let mut range = revision.into_iter().fold(client.range().prefix(prefix), |range, at| range.revision(at));
-    let (mut items, mut read_at) = (Items::new(), 0);
+    let mut range = client.range().prefix(prefix);
+    if let Some(revision) = revision {
+        range = range.revision(revision);
+    }
+
+    let mut items = Items::new();
+    let mut read_at = 0;
     while let Some(page) = range.page().await? {
         read_at = page.revision;
         for item in page.items {
             // etcd clients can write keys that are not UTF-8. The HTTP API shows those with replacement
-            // characters, so using the displayed name would merge or rename them.
+            // characters, so using the displayed name would merge or rename them. A key that really has such
+            // a character is found under its name.
             let key = item.key.clone();
             let is_text = !key.contains(char::REPLACEMENT_CHARACTER) || {
                 let same = client.range().start(&key).end(format!("{key}\0")).keys_only();

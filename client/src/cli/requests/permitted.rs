@@ -3,7 +3,7 @@
 use crate::Client;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
-use balsa_wire::access::Right;
+use balsa_wire::access::{END_OF_KEY, Right};
 
 /// Runs `list` for `prefix`. If that is denied, runs it for each longer prefix on which the caller has one of
 /// `rights`.
@@ -18,11 +18,13 @@ pub(in crate::cli) async fn list(
         Err(error) if error.problem().is_some_and(|problem| problem.status == 403) => error,
         result => return result,
     };
+
     let mut permitted = prefixes(client, rights).await;
     permitted.retain(|permitted| permitted.starts_with(prefix));
     if permitted.is_empty() {
         return Err(denied);
     }
+
     output.note(&format!(
         "showing only `{}`, where you have permission",
         output.escaped(&permitted.join("`, `"))
@@ -35,13 +37,18 @@ pub(in crate::cli) async fn list(
 
 /// Returns the outermost prefixes on which the caller has one of `rights`, or none if they cannot be read.
 pub(in crate::cli) async fn prefixes(client: &Client, rights: &[Right]) -> Vec<String> {
-    let rules = client.whoami().await.into_iter().flat_map(|caller| caller.allow);
-    let rules =
-        rules.filter(|rule| rule.can.iter().any(|right| *right == Right::Admin || rights.contains(right)));
-    let mut prefixes: Vec<String> = rules
-        .map(|rule| rule.prefix)
-        .filter(|prefix| !prefix.ends_with(balsa_wire::access::END_OF_KEY))
-        .collect();
+    let Ok(caller) = client.whoami().await else { return Vec::new() };
+
+    let mut prefixes = Vec::new();
+    for rule in caller.allow {
+        let has_right = rule.can.iter().any(|right| *right == Right::Admin || rights.contains(right));
+        let is_single_key = rule.prefix.ends_with(END_OF_KEY);
+        if has_right && !is_single_key {
+            prefixes.push(rule.prefix);
+        }
+    }
+
+    // In sorted order, each prefix is directly followed by those inside it.
     prefixes.sort();
     prefixes.dedup_by(|inner, outer| inner.starts_with(outer.as_str()));
     prefixes

@@ -16,6 +16,8 @@ impl QuotaPlan {
         for QuotaEffect { prefix, unit, limit, used, added } in effects {
             let growth = self.0.entry((prefix.clone(), unit.clone())).or_default();
             *growth += added;
+
+            // Each dry run starts from the current use, because the earlier batches have not been written.
             let needed = used.saturating_add_signed(*growth);
             if *added > 0 && needed > *limit {
                 let detail = format!(

@@ -39,6 +39,7 @@ async fn resolve(client: &Client, output: &Output, moment: Moment, key: &str) ->
     if let Moment::Revision(revision) = moment {
         return Ok(revision);
     }
+
     let found = find(client, moment, key).await?;
     output.note(&format!(
         "using revision {} ({}), the newest at {moment}",
@@ -62,7 +63,9 @@ pub(in crate::cli) async fn resolve_typed(
             typed.local = None;
         }
     }
-    resolve(client, output, typed.choose(|warning| output.note(warning)).map_err(CliError::Usage)?, key).await
+
+    let moment = typed.choose(|warning| output.note(warning)).map_err(CliError::Usage)?;
+    resolve(client, output, moment, key).await
 }
 
 /// Resolves an optional argument like [`resolve`].
@@ -92,7 +95,10 @@ pub(in crate::cli) async fn list(
     if args.deletes {
         history = history.deletes();
     }
-    let (limit, mut shown, mut compacted) = (args.limit.unwrap_or(usize::MAX), 0, None);
+
+    let limit = args.limit.unwrap_or(usize::MAX);
+    let mut shown = 0;
+    let mut compacted = None;
     while let Some(page) = history.page().await? {
         for summary in page.revisions.iter().take(limit - shown) {
             if !output.line(&output.render(summary, || line(output, summary))) {
@@ -105,13 +111,14 @@ pub(in crate::cli) async fn list(
         }
         compacted = page.compacted;
     }
+
     if let Some(revision) = compacted {
         output.note(&format!("the changes up to revision {revision} were compacted"));
+
         // A node before 0.5 has no rules.
         for status in client.prefixes().await.unwrap_or_default() {
-            if status.prefix.starts_with(prefix)
-                && status.oldest_revision.is_some_and(|oldest| oldest < revision)
-            {
+            let has_earlier_changes = status.oldest_revision.is_some_and(|oldest| oldest < revision);
+            if has_earlier_changes && status.prefix.starts_with(prefix) {
                 let name = output.escaped(&status.prefix);
                 output.note(&format!("`{name}` keeps earlier changes; to see them, name it with --prefix"));
             }
@@ -130,8 +137,9 @@ fn line(output: &Output, summary: &RevisionSummary) -> String {
         _ => format!("{put} put, {deleted} deleted"),
     };
     let more = if put + deleted > keys.len() as u64 { " ..." } else { "" };
-    let [author, keys] =
-        [author.as_deref().unwrap_or(UNKNOWN), &keys.join(" ")].map(|text| output.escaped(text).into_owned());
+
+    let author = output.escaped(author.as_deref().unwrap_or(UNKNOWN));
+    let keys = output.escaped(&keys.join(" ")).into_owned();
     format!("{revision}\t{}\t{author}\t{counts}\t{keys}{more}", time(*time_ms))
 }
 

@@ -1,4 +1,4 @@
-//! The warning that the store has no room to undo a bulk write.
+//! The warning that the store has no space to undo a bulk write.
 //!
 //! An undo writes the old values again, while the history still holds both them and the new ones. The warning
 //! is only advice, so a failure to measure is ignored.
@@ -47,6 +47,7 @@ pub(in crate::cli) async fn warn_about_deletion(client: &Client, output: &Output
 fn warn_unless_it_fits(output: &Output, space: StoreSpace, old: Volume, new: Volume) {
     let has_several_batches = old.keys > bulk::CHANGES_MAX as u64 || old.bytes > bulk::BYTES as u64;
     let reserve_bytes = if has_several_batches { space.reserve_bytes } else { 0 };
+
     if new.stored_bytes() > space.free_bytes {
         output.note(
             "warning: an undo of this write will probably not fit into the store, and neither will the old \
@@ -60,6 +61,7 @@ fn warn_unless_it_fits(output: &Output, space: StoreSpace, old: Volume, new: Vol
     }
 }
 
+/// Reads the store's space, which the response to an empty dry run has.
 async fn store_space(client: &Client) -> Option<StoreSpace> {
     let mut body = BulkRequest::default();
     body.dry_run = true;

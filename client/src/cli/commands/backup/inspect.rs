@@ -96,17 +96,17 @@ fn delete_cluster(
 ) -> Result<(), CliError> {
     let destination = Destination::open(location)?;
     let mut catalog = destination.catalog()?;
-    let remaining = catalog
-        .backups
-        .extract_if(.., |backup| backup.name.cluster != cluster)
-        .filter(|backup| backup.is_verified)
-        .count();
+
+    // Reduce the catalog to this cluster's backups, and list them.
+    let of_other_clusters = catalog.backups.extract_if(.., |backup| backup.name.cluster != cluster);
+    let remaining = of_other_clusters.filter(|backup| backup.is_verified).count();
     catalog.others.clear();
     if !catalog.backups.is_empty() {
         list(location, &catalog, output);
     } else if catalog.claims.iter().all(|claim| claim.cluster != cluster) {
         return Err(CliError::Failed(format!("{location} has no backup of cluster {cluster:016x}")));
     }
+
     let counts = format!(
         "backups of cluster {cluster:016x}: {}; verified backups of other clusters: {remaining}",
         catalog.backups.len()
@@ -138,6 +138,7 @@ fn list(location: &Location, catalog: &Catalog, output: &Output) {
             }
         }
     }
+
     if !catalog.others.is_empty() {
         let (named, rest) = catalog.others.split_at(catalog.others.len().min(OTHERS_MAX));
         let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
@@ -180,6 +181,7 @@ fn verify(location: &Location, args: &BackupArgs, output: &Output) -> Result<(),
             Verified { summary: download.verify()?, url: Some(download.location().to_string()) }
         }
     };
+
     if !args.quiet {
         let from = verified.url.as_ref().map(|url| format!(", in {}", output.text(url))).unwrap_or_default();
         output.print_response(&verified, || backup_text(&verified.summary) + &from);
@@ -191,9 +193,13 @@ fn verify(location: &Location, args: &BackupArgs, output: &Output) -> Result<(),
 fn verify_file(path: &Path, args: &BackupArgs) -> Result<BackupAnswer, CliError> {
     let name = path.display();
     let unreadable = |error: io::Error| CliError::Usage(format!("cannot read {name}: {error}"));
-    let (mut file, mut start) = (input::open(path).map_err(unreadable)?, Vec::new());
+
+    // A pipe cannot be rewound, so the bytes that identify the format are put back in front of the rest.
+    let mut file = input::open(path).map_err(unreadable)?;
+    let mut start = Vec::new();
     file.by_ref().take(START_BYTES).read_to_end(&mut start).map_err(unreadable)?;
     let file = Cursor::new(start.clone()).chain(file);
+
     if is_encrypted(&start) {
         let location = Location::Local(path.to_owned());
         return Ok(Download::new(location, Box::new(file), keys(args)?.as_ref())?.verify()?);
@@ -213,6 +219,7 @@ fn keys(args: &BackupArgs) -> Result<Option<Keys>, CliError> {
     let variable =
         || std::env::var_os(KEY_VARIABLE).filter(|text| text.to_str().map(setting::bare) != Some(""));
     let Some(text) = args.backup_key.clone().or_else(variable) else { return Ok(None) };
+
     let path = setting::path(&text)
         .map_err(|why| CliError::Usage(format!("cannot use the backup key {}: {why}", text.display())))?;
     Keys::read(&path).map(Some).map_err(|error| CliError::Usage(error.to_string()))

@@ -112,8 +112,11 @@ fn handle_signals(partial: Option<&Path>, output: &Output) -> io::Result<()> {
     // With a handler, which outlives its listener, a write beyond `ulimit -f` fails instead of killing the
     // process.
     drop(listen(Signal::XFSZ)?);
+
     for (signal, name) in STOP_SIGNALS.into_iter().filter(|(signal, _)| !balsa_sys::ignores(*signal)) {
-        let (mut listener, partial, output) = (listen(signal)?, partial.map(Path::to_owned), output.clone());
+        let mut listener = listen(signal)?;
+        let partial = partial.map(Path::to_owned);
+        let output = output.clone();
         tokio::spawn(async move {
             if listener.recv().await.is_some() {
                 let _ = partial.map(std::fs::remove_file); // a finished backup has been renamed

@@ -74,8 +74,8 @@ impl Environment {
     /// Fails if a prefix has lost all its keys. The defaults of an earlier prefix would then take their
     /// place.
     pub(super) fn check_none_emptied(&self, before: &Environment) -> Result<(), CliError> {
-        let was_empty = |prefix: &String| before.warnings.get(EMPTY).is_some_and(|all| all.contains(prefix));
-        match self.warnings.get(EMPTY).into_iter().flatten().find(|prefix| !was_empty(prefix)) {
+        let was_empty = |prefix: &String| before.empty_prefixes().contains(prefix);
+        match self.empty_prefixes().iter().find(|prefix| !was_empty(prefix)) {
             Some(prefix) => Err(CliError::Failed(format!(
                 "`{prefix}` has lost all its keys, and --allow-empty is not set"
             ))),
@@ -87,6 +87,10 @@ impl Environment {
         for (problem, keys) in &self.warnings {
             output.warn_about(keys.iter(), problem);
         }
+    }
+
+    fn empty_prefixes(&self) -> &[String] {
+        self.warnings.get(EMPTY).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Adds the keys of a folder, which override those of earlier folders.
@@ -122,6 +126,7 @@ impl Environment {
         Ok(())
     }
 
+    /// Fails unless the kernel can pass the variables to a command.
     fn check_values(&self) -> Result<(), String> {
         let advice = "`balsa sync` can write such keys to files";
         let mut total_bytes = 0;
@@ -149,7 +154,7 @@ fn reason_to_skip(name: &str, allowed: &[String]) -> Option<&'static str> {
         return Some(UNUSABLE);
     }
 
-    // Some of them, such as `http_proxy`, also work in lower case.
+    // Some protected variables, such as `http_proxy`, also work in lower case.
     let name = name.to_ascii_uppercase();
     let matches =
         |pattern: &str| pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start));

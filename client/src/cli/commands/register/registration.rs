@@ -115,8 +115,8 @@ impl<'a> Registration<'a> {
         }
 
         let is_settled = updated.is_ok_and(|state| state != State::Displaced);
-        sleep_until(started + if is_settled { self.interval() } else { self.interval().min(RETRY_INTERVAL) })
-            .await;
+        let pause = if is_settled { self.interval() } else { self.interval().min(RETRY_INTERVAL) };
+        sleep_until(started + pause).await;
     }
 
     async fn update(&mut self, is_wanted: bool) -> Result<State, CliError> {
@@ -151,6 +151,7 @@ impl<'a> Registration<'a> {
         let put = self.client.put(&self.args.key, &self.value);
         let put = match item {
             None => put.if_absent(),
+            // This is the registration of the predecessor, unchanged since the start.
             Some(item) if item.lease.is_some() && Some(item.revision) == self.first_revision => {
                 put.if_revision(item.revision)
             }

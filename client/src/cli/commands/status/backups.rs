@@ -22,6 +22,7 @@ pub(super) fn of(NodeStatus { state, raw }: &NodeStatus) -> Option<(u32, BackupS
 /// Returns a line about the schedule and the newest backup, followed by a line for each distinct error.
 pub(super) fn describe(backups: &Backups) -> Vec<String> {
     let Some(report) = BackupStatus::merge(backups.values()) else { return Vec::new() };
+
     let newest = match &report.newest {
         Some(newest) => {
             format!("the newest is {} old, at revision {}", spoken(report.age_ms), newest.revision)
@@ -36,6 +37,7 @@ pub(super) fn describe(backups: &Backups) -> Vec<String> {
         if report.encrypted { "encrypted" } else { "not encrypted" },
     )];
     lines.extend(report.notes.iter().cloned());
+
     let mut errors: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (slot, report) in backups {
         if let Some(error) = &report.error {

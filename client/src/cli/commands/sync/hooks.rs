@@ -14,6 +14,7 @@ use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal as _, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::process::ExitStatus;
 use std::time::Duration;
 use tempfile::TempPath;
 use tokio::process::Command;
@@ -36,10 +37,9 @@ pub(super) struct Hooks<'a> {
 
 impl<'a> Hooks<'a> {
     pub(super) fn new(output: &'a Output, args: &'a SyncArgs) -> Result<Hooks<'a>, CliError> {
-        if args
-            .check
-            .as_ref()
-            .is_some_and(|check| !["$1", "${1", "$@"].iter().any(|name| check.contains(name)))
+        // A check that ignores the new file would test the old one, and so accept anything.
+        if let Some(check) = &args.check
+            && !["$1", "${1", "$@"].iter().any(|name| check.contains(name))
         {
             let why = r#"--check must use the new file, which is "$1"; in a shell, put the command in single quotes"#;
             return Err(CliError::Usage(format!("{why}, or use --check-in-place")));
@@ -84,23 +84,30 @@ impl<'a> Hooks<'a> {
         if self.args.check.is_none() {
             return Ok(());
         }
-        let mut name = OsString::from(".new.");
-        name.extend(self.args.file.file_name());
-        let copy = std::path::absolute(self.args.file.with_file_name(name)).and_then(|path| {
-            // A link with this name must not redirect the write.
-            let _ = std::fs::remove_file(&path);
-            let mut copy = AtomicFile::create_private(&path)?;
-            copy.write_all(contents)?;
-            copy.finish()?;
-            let old_mode = self.args.file.metadata().ok().map(|old| old.permissions().mode());
-            if self.args.mode.or(old_mode).is_some_and(|mode| mode & 0o100 != 0) {
-                std::fs::set_permissions(&path, Permissions::from_mode(0o700))?;
-            }
-            TempPath::try_from_path(path)
-        });
+
+        let copy = self.write_copy(contents);
         let copy =
             copy.map_err(|error| CliError::Failed(format!("cannot write the file to check: {error}")))?;
         self.check_path(&copy).await
+    }
+
+    /// Writes the copy to check, which is deleted on drop. It is executable if the synced file will be.
+    fn write_copy(&self, contents: &[u8]) -> io::Result<TempPath> {
+        let mut name = OsString::from(".new.");
+        name.extend(self.args.file.file_name());
+        let path = std::path::absolute(self.args.file.with_file_name(name))?;
+
+        // A link with this name must not redirect the write.
+        let _ = std::fs::remove_file(&path);
+        let mut copy = AtomicFile::create_private(&path)?;
+        copy.write_all(contents)?;
+        copy.finish()?;
+
+        let old_mode = self.args.file.metadata().ok().map(|old| old.permissions().mode());
+        if self.args.mode.or(old_mode).is_some_and(|mode| mode & 0o100 != 0) {
+            std::fs::set_permissions(&path, Permissions::from_mode(0o700))?;
+        }
+        TempPath::try_from_path(path)
     }
 
     /// Runs the check on a new file or directory.
@@ -129,6 +136,7 @@ impl<'a> Hooks<'a> {
         if let Some(path) = &self.args.reload_pid_file {
             return self.signal(&reload::in_pid_file(path)?, &format!("has its ID in {}", path.display()));
         }
+
         let Some((program, arguments)) = self.args.command.split_first() else { return Ok(()) };
         let mut command = Command::new(program);
         command.args(arguments);
@@ -156,37 +164,33 @@ impl<'a> Hooks<'a> {
         }
     }
 
+    /// Runs a command to its end or to `--command-timeout`, and warns while it is slow.
     async fn run(&mut self, name: &str, command: Command) -> Result<(), CliError> {
         let limit = self.args.command_timeout;
         let mut signals = Signals::for_child()?;
+
+        // A command in a process group of its own could not read from the terminal.
         let may_prompt = limit.is_none() && io::stdin().is_terminal();
         let running = self.running.insert(ChildProcess::start(command, !may_prompt, GRACE)?);
-        let (started, mut slow) = (Instant::now(), SLOW);
+
+        let started = Instant::now();
+        let mut slow = SLOW;
         let failure = loop {
             let waited = limit.map_or(slow, |limit| limit.min(slow));
             let time = format_ms(waited.as_millis().try_into().unwrap_or(u64::MAX));
-            let exited = async {
-                loop {
-                    tokio::select! {
-                        status = running.wait() => break status,
-                        // `balsa sync` itself reacts to the others.
-                        signal = signals.recv() => if !signal.asks_to_stop() && !signal.is(Signal::HUP) {
-                            running.forward(signal);
-                        }
-                    }
+            match timeout_at(started + waited, wait_for_exit(running, &mut signals)).await {
+                Ok(status) => {
+                    let status = status?;
+                    break (!status.success()).then(|| format!("failed with {status}"));
                 }
-            };
-            match timeout_at(started + waited, exited).await {
-                Ok(status) => break Some(status?).filter(|status| !status.success()).map(|status| format!("failed with {status}")),
-                Err(_) if Some(waited) == limit => {
-                    break Some(format!("timed out after {time}"));
-                }
+                Err(_) if Some(waited) == limit => break Some(format!("timed out after {time}")),
                 Err(_) => self.output.note(&format!(
                     "warning: {name} has been running for {time}, and updates wait for it; --command-timeout sets a limit"
                 )),
             }
             slow *= 2;
         };
+
         // A successful command may have started a daemon, but each retry of a failed one would leave more
         // processes behind.
         if failure.is_some() {
@@ -195,6 +199,20 @@ impl<'a> Hooks<'a> {
         }
         self.running = None;
         failure.map_or(Ok(()), |why| Err(CliError::Failed(format!("{name} {why}"))))
+    }
+}
+
+/// Waits for a command, and forwards signals to it, except for those that `balsa sync` itself reacts to.
+async fn wait_for_exit(running: &mut ChildProcess, signals: &mut Signals) -> Result<ExitStatus, CliError> {
+    loop {
+        tokio::select! {
+            status = running.wait() => return status,
+            signal = signals.recv() => {
+                if !signal.asks_to_stop() && !signal.is(Signal::HUP) {
+                    running.forward(signal);
+                }
+            }
+        }
     }
 }
 

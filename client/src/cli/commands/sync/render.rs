@@ -39,21 +39,17 @@ pub(super) async fn render(
     if snapshot.items.keys().any(|name| name.contains(char::REPLACEMENT_CHARACTER)) {
         keys::read(client, prefix, None).await?; // fails for a key that is not UTF-8
     }
+
     let named = snapshot.items.iter().map(|(name, item)| Item { key: name.clone(), ..Item::clone(item) });
     let mut items: Vec<Item> = named.collect();
-    if prefix.ends_with(|c| c != '/')
-        && items.iter().any(|item| item.key.is_empty() || item.key.starts_with('/'))
-    {
+    let has_key_or_folder = items.iter().any(|item| item.key.is_empty() || item.key.starts_with('/'));
+    if prefix.ends_with(|c| c != '/') && has_key_or_folder {
         return Err(CliError::Failed(format!(
             "`{prefix}` is a key or a folder; use --raw for a key, or add a slash for a folder"
         )));
     }
 
-    // Consul marks a folder with an empty value.
-    items.retain(|item| {
-        !((item.key.is_empty() || item.key.ends_with('/'))
-            && item.json::<String>().is_ok_and(|text| text.is_empty()))
-    });
+    items.retain(|item| !is_folder_marker(item));
     if items.is_empty() && !allow_empty {
         return Ok(None);
     }
@@ -74,12 +70,19 @@ pub(super) async fn render(
         )));
     }
 
+    // The render command reads JSON, whatever the name of the file.
     let by_name = formats::by_name(file).filter(|_| args.render.is_none());
     let format = format.or(by_name).unwrap_or(FileFormat::Json);
     let text =
         formats::write(&items, format, *nested).map_err(|error| CliError::Failed(format!("{error:#}")))?;
     let warnings = formats::losses(&items, format);
     Ok(Some(Rendered { contents: Contents::File(text.into_bytes()), warnings }))
+}
+
+/// Returns whether an item only marks a folder, as Consul does with an empty value.
+fn is_folder_marker(item: &Item) -> bool {
+    let names_folder = item.key.is_empty() || item.key.ends_with('/');
+    names_folder && item.json::<String>().is_ok_and(|text| text.is_empty())
 }
 
 /// Returns a string without its quotes, and any other value as it was stored.

@@ -31,12 +31,10 @@ impl Document {
                     fields.map(|(name, value)| Ok((name, inner(value)?))).collect::<anyhow::Result<_>>()?,
                 )
             }
-            Some(b'[') => Document::List(
-                serde_json::from_str::<Vec<&RawValue>>(json)?
-                    .into_iter()
-                    .map(inner)
-                    .collect::<Result<_, _>>()?,
-            ),
+            Some(b'[') => {
+                let elements: Vec<&RawValue> = serde_json::from_str(json)?;
+                Document::List(elements.into_iter().map(inner).collect::<Result<_, _>>()?)
+            }
             Some(b'"') => Document::Text(serde_json::from_str(json)?),
             _ => Document::Literal(json.to_owned()),
         })

@@ -11,6 +11,7 @@ use balsa_wire::kv::Item;
 const LINE_ENDS: [char; 2] = ['\n', '\r'];
 /// The characters that a shell needs escaped in double quotes.
 const ESCAPED: [char; 4] = ['"', '\\', '$', '`'];
+const DIFFERS_IN_NODE: &str = "Node reads this value in another way; put it in single quotes";
 
 pub(super) fn write(items: &[Item]) -> anyhow::Result<String> {
     let line = |item: &Item| {
@@ -38,19 +39,21 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<It
             rest = split_line(rest).1.trim_start();
             continue;
         }
+
         let (item, after) = assignment(rest).map_err(|why| {
             let before = &text[..text.len() - rest.len()];
             anyhow!("line {} {why}", before.replace("\r\n", "\n").matches(LINE_ENDS).count() + 1)
         })?;
-        if text_of(&item).contains('$') && has_variable(&rest[..rest.len() - after.len()]) {
+
+        let source = &rest[..rest.len() - after.len()];
+        let value = text_of(&item);
+        if value.contains('$') && has_variable(source) {
             warnings.entry(UNEXPANDED).or_default().push(item.key.clone());
         }
-        if differs_in_node(&rest[..rest.len() - after.len()], &text_of(&item)) {
-            warnings
-                .entry("Node reads this value in another way; put it in single quotes")
-                .or_default()
-                .push(item.key.clone());
+        if differs_in_node(source, &value) {
+            warnings.entry(DIFFERS_IN_NODE).or_default().push(item.key.clone());
         }
+
         items.push(item);
         rest = after.trim_start();
     }
@@ -59,15 +62,14 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<It
 
 /// Returns whether a shell would expand something in an assignment.
 fn has_variable(assignment: &str) -> bool {
-    let value =
-        assignment.split_once('=').unwrap_or_default().1.trim_start().replace(r"\\", "").replace(r"\$", "");
-    !value.starts_with('\'')
-        && value
-            .split('$')
-            .skip(1)
-            .any(|after| after.starts_with(|c: char| c.is_ascii_alphabetic() || "{(_".contains(c)))
+    let written = assignment.split_once('=').unwrap_or_default().1.trim_start();
+    let without_escapes = written.replace(r"\\", "").replace(r"\$", "");
+    let starts_expansion =
+        |after: &str| after.starts_with(|c: char| c.is_ascii_alphabetic() || "{(_".contains(c));
+    !without_escapes.starts_with('\'') && without_escapes.split('$').skip(1).any(starts_expansion)
 }
 
+/// Returns whether Node would read another value than `value` from an assignment.
 fn differs_in_node(assignment: &str, value: &str) -> bool {
     let written = assignment.split_once('=').unwrap_or_default().1.trim_start();
     match written.chars().next() {
@@ -99,12 +101,16 @@ pub(super) fn is_ambiguous(value: &str) -> bool {
 /// `--env-file` keeps any quotes. Line breaks stay literal, because a shell does not interpret `\n`.
 fn quoted(value: &str) -> String {
     let has_tilde_prefix = value.starts_with('~') || value.contains(":~");
-    if value.chars().all(|c| c.is_alphanumeric() || "_-./:@%+,=?*!^~[]{}".contains(c)) && !has_tilde_prefix {
+    let is_plain = value.chars().all(|c| c.is_alphanumeric() || "_-./:@%+,=?*!^~[]{}".contains(c));
+    if is_plain && !has_tilde_prefix {
         return value.to_owned();
     }
-    if value.contains(ESCAPED) && !value.contains('\'') && !value.ends_with('\\') && !value.contains(r"\\") {
+
+    let fits_single_quotes = !value.contains('\'') && !value.ends_with('\\') && !value.contains(r"\\");
+    if value.contains(ESCAPED) && fits_single_quotes {
         return format!("'{value}'");
     }
+
     let mut text = "\"".to_owned();
     for c in value.chars() {
         if ESCAPED.contains(&c) {
@@ -112,6 +118,7 @@ fn quoted(value: &str) -> String {
         }
         text.push(c);
     }
+
     // python-dotenv takes a final `\\"` for an escaped quote, and would read on into the next variables.
     text + if value.ends_with('\\') { "\" #\"" } else { "\"" }
 }
@@ -128,6 +135,7 @@ fn assignment(text: &str) -> Result<(Item, &str), &'static str> {
     if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c)) {
         return Err(MALFORMED);
     }
+
     let start = rest.trim_start_matches([' ', '\t']);
     let (value, rest) = match start.chars().next() {
         Some(quote @ ('"' | '\'')) => {

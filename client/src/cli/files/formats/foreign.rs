@@ -56,7 +56,9 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Option
         }
         reject_envelope(text, "json")?;
     }
-    serde_json::from_str::<Vec<&RawValue>>(text).is_ok().then(|| consul(text, warnings)).transpose()
+
+    let is_array = serde_json::from_str::<Vec<&RawValue>>(text).is_ok();
+    if is_array { consul(text, warnings).map(Some) } else { Ok(None) }
 }
 
 /// Returns whether a text has the field that every entry of a Consul export has.
@@ -77,6 +79,7 @@ pub(super) fn reject_envelope(object: &str, format: &str) -> anyhow::Result<()> 
 fn consul(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<Item>> {
     let entries: Vec<ConsulEntry> =
         serde_json::from_str(text).context("this JSON array is not the output of `consul kv export`")?;
+
     let load = |ConsulEntry { key, flags, value, session }| {
         if flags != 0 {
             warnings
@@ -84,6 +87,7 @@ fn consul(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<Item>> {
                 .or_default()
                 .push(key.clone());
         }
+
         let mut item = bytes_item(key, value).map_err(|error| anyhow!("in this Consul export, {error:#}"))?;
         let content_type = if item.value.is_some() { PLAIN_TEXT } else { "application/octet-stream" };
         item.content_type = Some(content_type.to_owned());
@@ -100,6 +104,7 @@ fn etcd(text: &str) -> anyhow::Result<Vec<Item>> {
         range.kvs.iter().any(|entry| entry.value.is_some()),
         "it has no values; check the prefix, and export it without --keys-only"
     );
+
     let load = |EtcdEntry { key, value, lease }| {
         let name = base64::decode(&key).and_then(|bytes| String::from_utf8(bytes).ok());
         let item =
@@ -132,6 +137,7 @@ fn json_format(fields: &Fields<'_>) -> Option<&'static str> {
         let list = fields.get(field).and_then(|list| serde_json::from_str::<Vec<&RawValue>>(list.get()).ok());
         list.is_some_and(|list| list.first().is_some_and(|first| has_fields(first, names)))
     };
+
     let formats = [
         (has(&["action", "node"]), "a response of the etcd v2 API"),
         (

@@ -59,6 +59,7 @@ fn item(line: &str) -> anyhow::Result<Item> {
     if let Some(name) = fields.keys().find(|name| !METADATA.contains(&name.as_str())) {
         bail!("the field `{name}` cannot be imported");
     }
+
     // An exported line's `value_text` (the JSON value with its original line breaks) applies only if it
     // matches the field `value`. If the two differ, the user has edited `value`, which wins.
     if let Some(exact) = value_text
@@ -66,6 +67,7 @@ fn item(line: &str) -> anyhow::Result<Item> {
     {
         value = Some(RawValue::from_string(exact).context("`value_text`")?);
     }
+
     let lease = fields.get("lease").and_then(|lease| lease.get().parse().ok()).filter(|lease| *lease != 0);
     let item = Item { value, value_base64, content_type, lease, ..json_item(key, Box::default()) };
     let why = match (&item.value, &item.value_base64) {

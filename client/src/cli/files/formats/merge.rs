@@ -14,15 +14,18 @@ pub(in crate::cli) fn merge(mut base: Parsed, overlay: Parsed) -> anyhow::Result
         base.format == overlay.format || is_nested(base.format) && is_nested(overlay.format),
         "an overlay needs the format of the first file; only JSON, YAML and TOML can be mixed"
     );
+
     for (problem, keys) in overlay.warnings {
         base.warnings.entry(problem).or_default().extend(keys);
     }
     Ok(Parsed { items: merge_fields(base.items, overlay.items, 1)?, ..base })
 }
 
-/// Fields keep the position of their first appearance.
+/// Merges the fields of two objects. Fields keep the position of their first appearance.
 fn merge_fields(base: Vec<Item>, overlay: Vec<Item>, depth: usize) -> anyhow::Result<Vec<Item>> {
     ensure!(depth <= DEPTH_MAX, "the depth is limited to {DEPTH_MAX} levels");
+
+    // A field that the overlay removes is `None` until the end.
     let mut fields: IndexMap<_, _> = base.into_iter().map(|item| (item.key.clone(), Some(item))).collect();
     for item in overlay {
         let field = fields.entry(item.key.clone()).or_default();
@@ -30,8 +33,11 @@ fn merge_fields(base: Vec<Item>, overlay: Vec<Item>, depth: usize) -> anyhow::Re
         *field = match json_of(&item) {
             Some("null") => None,
             Some(new) if new.starts_with('{') => {
-                let (old, new, key) = (object::read(old)?, object::read(new)?, item.key.clone());
-                // Otherwise, each level would keep a copy of all deeper ones.
+                let old = object::read(old)?;
+                let new = object::read(new)?;
+                let key = item.key.clone();
+
+                // Without this drop, each level of the recursion would keep a copy of all deeper ones.
                 drop((field.take(), item));
                 let merged = merge_fields(old, new, depth + 1)?;
                 Some(json_item(key, RawValue::from_string(object::join(&merged))?))

@@ -25,13 +25,20 @@ pub(super) fn flatten(
             warnings.entry(SLASH).or_default().push(key.to_owned());
         }
     };
-    items.iter().for_each(|item| check_name(&item.key, &item.key));
+    for item in &items {
+        check_name(&item.key, &item.key);
+    }
+
     match format {
         FileFormat::Env | FileFormat::Items => bail!("only json, yaml, toml and properties can be flattened"),
         FileFormat::Properties => return Ok(renamed(&items, |key| key.replace('.', "/"))),
         FileFormat::Json | FileFormat::Yaml | FileFormat::Toml => {}
     }
-    let (mut level, mut leaves, mut key_bytes) = (items, Vec::new(), 0);
+
+    // Split one level of objects in each round.
+    let mut level = items;
+    let mut leaves = Vec::new();
+    let mut key_bytes = 0;
     let mut reordered = Vec::new();
     for _ in 0..DEPTH_MAX {
         for item in std::mem::take(&mut level) {
@@ -39,11 +46,13 @@ pub(super) fn flatten(
                 leaves.push(item);
                 continue;
             }
+
             let fields = object::read(&value_json(&item))?;
             if !fields.is_sorted_by_key(|field| &field.key) {
                 reordered.push(item.key.clone());
             }
             for field in fields {
+                // Each field repeats the name of its object, so a small file can expand to very many bytes.
                 key_bytes += item.key.len() + field.key.len();
                 ensure!(key_bytes <= EXPANDED_BYTES_MAX, "the flattened keys exceed 64 MiB");
                 let key = format!("{}/{}", item.key, field.key);
@@ -53,6 +62,7 @@ pub(super) fn flatten(
         }
     }
     ensure!(level.is_empty(), "the depth is limited to {DEPTH_MAX} levels");
+
     if !reordered.is_empty() {
         warnings.insert(ORDER, reordered);
     }
@@ -66,6 +76,7 @@ pub(in crate::cli) fn is_split(item: &Item, format: FileFormat) -> bool {
         FileFormat::Env => return false,
         _ => {}
     }
+
     let fields = item.value.as_ref().and_then(|value| value.get().strip_prefix('{'));
     fields.is_some_and(|fields| fields.trim_start().starts_with('"'))
 }
@@ -80,9 +91,13 @@ pub(super) fn nest(items: &[Item], format: FileFormat) -> anyhow::Result<Vec<Ite
     }
 }
 
+/// Returns the fields of the object for the folder at `path`. The keys of `items` are relative to that
+/// folder.
 fn nest_folder(items: Vec<Item>, path: &str) -> anyhow::Result<Vec<Item>> {
     ensure!(path.matches('/').count() < DEPTH_MAX, "`{path}` is more than {DEPTH_MAX} levels deep");
-    let (mut fields, mut folders) = (BTreeMap::new(), BTreeMap::<String, Vec<Item>>::new());
+
+    let mut fields = BTreeMap::new();
+    let mut folders = BTreeMap::<String, Vec<Item>>::new();
     for item in items {
         match item.key.split_once('/') {
             Some((folder, rest)) => {
@@ -91,6 +106,7 @@ fn nest_folder(items: Vec<Item>, path: &str) -> anyhow::Result<Vec<Item>> {
             None => drop(fields.insert(item.key.clone(), item)),
         }
     }
+
     for (name, inner) in folders {
         ensure!(
             !fields.contains_key(&name),

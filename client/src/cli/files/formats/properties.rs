@@ -23,6 +23,7 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<It
     let text = join_surrogates(text).replace("\r\n", "\n").replace('\r', "\n") + "\n";
     let comments: Vec<bool> = text.lines().map(|line| line.trim_start().starts_with(['#', '!'])).collect();
     let separator = text.lines().position(|line| matches!(line.trim_end(), "#---" | "!---"));
+
     let mut items = Vec::new();
     for line in PropertiesIter::new_with_encoding(text.as_bytes(), encoding_rs::UTF_8) {
         match line.map(|line| (line.line_number(), line.consume_content())) {

@@ -50,6 +50,7 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<It
             error.message()
         )
     })?;
+
     let item = |(key, value): (String, Value)| {
         warn_about_times(&child_path("", &key), &value, warnings);
         let value = to_json(value, 1).with_context(|| format!("`{key}`"))?;

@@ -64,6 +64,7 @@ fn scalar(text: &str) -> String {
     if is_word && !is_reserved {
         return text.to_owned();
     }
+
     let escape = |c: char| match c {
         '\u{7F}'..='\u{9F}' | '\u{2028}' | '\u{2029}' | '\u{FEFF}' | '\u{FFFE}' | '\u{FFFF}' => {
             format!("\\u{:04X}", u32::from(c))
@@ -78,6 +79,7 @@ pub(super) fn to_json(text: &str) -> anyhow::Result<String> {
     let invalid = |error: serde_saphyr::Error| {
         anyhow!("cannot read this as YAML: {}", error.render_with_formatter(&UserMessageFormatter))
     };
+
     // Generated files often end with the separator of a document that does not follow.
     let text = text.trim_end().strip_suffix("---").filter(|rest| rest.ends_with('\n')).unwrap_or(text);
     let value: Value = serde_saphyr::from_str_with_options(text, options()).map_err(|error| {
@@ -92,6 +94,8 @@ pub(super) fn to_json(text: &str) -> anyhow::Result<String> {
         return Ok("{}".to_owned());
     }
     ensure!(value.is_object(), "the YAML document must be a mapping of names to values");
+
+    // Parse again to recover the digits of the numbers.
     serde_saphyr::with_deserializer_from_str_with_options(text, options(), |yaml| {
         Exact(&value).deserialize(yaml)
     })

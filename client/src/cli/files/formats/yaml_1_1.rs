@@ -33,10 +33,13 @@ pub(super) fn warn_about_scalars(text: &str, warnings: &mut Warnings) {
             Event::Alias(_) => advance(&mut open, ""),
             Event::Scalar(scalar, style, _, tag) => {
                 let is_name = matches!(open.last(), Some(Level::Mapping(None)));
+                let is_plain = style == ScalarStyle::Plain && tag.is_none();
+
                 // Coordinates named `y` are common, and no program means a boolean by them.
-                if let Some(problem) =
-                    problem(&scalar).filter(|_| style == ScalarStyle::Plain && tag.is_none())
-                    && !(is_name && scalar.len() == 1)
+                let is_coordinate = is_name && scalar.len() == 1;
+                if is_plain
+                    && !is_coordinate
+                    && let Some(problem) = problem(&scalar)
                 {
                     warnings.entry(problem).or_default().push(path(&open, &scalar));
                 }
@@ -79,42 +82,62 @@ fn path(open: &[Level], scalar: &str) -> String {
     })
 }
 
+/// Returns the warning for a plain scalar that is a string in YAML 1.2, but not in YAML 1.1.
 fn problem(scalar: &str) -> Option<&'static str> {
-    let is_digits =
-        |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_');
-    let unsigned = scalar.strip_prefix(['-', '+']).unwrap_or(scalar);
-    let whole = unsigned
-        .split_once('.')
-        .filter(|(_, rest)| rest.is_empty() || is_digits(rest))
-        .map_or(unsigned, |(whole, _)| whole);
-    let mut places = whole.split(':');
-    let is_number = whole.starts_with(|c: char| c.is_ascii_digit())
-        && places.next().is_some_and(&is_digits)
-        && places.all(|place| place.len() <= 2 && place.parse::<u8>().is_ok_and(|place| place < 60));
-    // Go ignores underscores anywhere in a number, and accepts upper-case prefixes.
-    let plain = unsigned.replace('_', "").to_ascii_lowercase();
-    let has_radix = |(prefix, radix)| {
-        plain.strip_prefix(prefix).is_some_and(|digits| u64::from_str_radix(digits, radix).is_ok())
-    };
-    let is_number = is_number
-        || unsigned.starts_with(|c: char| c.is_ascii_digit() || c == '.')
-            && (plain.parse::<f64>().is_ok()
-                || [("0x", 16), ("0o", 8), ("0b", 2)].into_iter().any(has_radix));
-    let date: Vec<&str> = scalar.split(['T', 't', ' ']).next()?.split('-').collect();
     let problem = if ["y", "n", "yes", "no", "on", "off"].iter().any(|word| word.eq_ignore_ascii_case(scalar))
     {
         BOOLEAN
-    } else if is_number || [".inf", ".nan"].iter().any(|word| word.eq_ignore_ascii_case(unsigned)) {
+    } else if is_number(scalar) {
         NUMBER
-    } else if date.iter().map(|part| part.len()).eq([4, 2, 2]) && date.into_iter().all(is_digits) {
+    } else if is_date(scalar) {
         DATE
     } else {
         return None;
     };
+
     let is_plain_number = scalar.parse::<serde_json::Number>().is_ok();
     let is_string = || {
         serde_saphyr::from_str_with_options::<Value>(scalar, yaml::options())
             .is_ok_and(|value| value.is_string())
     };
     (!is_plain_number && is_string()).then_some(problem)
+}
+
+/// Returns whether a parser of YAML 1.1 reads a number.
+fn is_number(scalar: &str) -> bool {
+    let unsigned = scalar.strip_prefix(['-', '+']).unwrap_or(scalar);
+    let is_special = [".inf", ".nan"].iter().any(|word| word.eq_ignore_ascii_case(unsigned));
+    is_special || is_decimal_or_base_60(unsigned) || is_go_number(unsigned)
+}
+
+/// Returns whether a text is a number such as `1_000`, `0440` or `1:30.5`.
+fn is_decimal_or_base_60(unsigned: &str) -> bool {
+    let whole = match unsigned.split_once('.') {
+        Some((whole, fraction)) if fraction.is_empty() || is_digits(fraction) => whole,
+        _ => unsigned,
+    };
+    let mut places = whole.split(':');
+    whole.starts_with(|c: char| c.is_ascii_digit())
+        && places.next().is_some_and(is_digits)
+        && places.all(|place| place.len() <= 2 && place.parse::<u8>().is_ok_and(|place| place < 60))
+}
+
+/// Returns whether Go reads a number. It ignores underscores anywhere, and accepts upper-case prefixes.
+fn is_go_number(unsigned: &str) -> bool {
+    let plain = unsigned.replace('_', "").to_ascii_lowercase();
+    let has_radix = |(prefix, radix): (&str, u32)| {
+        plain.strip_prefix(prefix).is_some_and(|digits| u64::from_str_radix(digits, radix).is_ok())
+    };
+    unsigned.starts_with(|c: char| c.is_ascii_digit() || c == '.')
+        && (plain.parse::<f64>().is_ok() || [("0x", 16), ("0o", 8), ("0b", 2)].into_iter().any(has_radix))
+}
+
+/// Returns whether a scalar is a date such as `2026-01-02`, with or without a time.
+fn is_date(scalar: &str) -> bool {
+    let date = scalar.split(['T', 't', ' ']).next().unwrap_or_default();
+    date.split('-').map(str::len).eq([4, 2, 2]) && date.split('-').all(is_digits)
+}
+
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_')
 }

@@ -27,15 +27,21 @@ pub(super) fn read(
     let resolved = root.canonicalize()?;
     ensure!(resolved.is_dir(), "a file and a directory cannot be merged");
     let name_of = |path: &Path| path.strip_prefix(root).unwrap_or(path).to_string_lossy().into_owned();
-    let (mut items, mut warnings, mut bytes, mut count) = (Vec::new(), Warnings::new(), 0, 0);
+
+    let mut items = Vec::new();
+    let mut warnings = Warnings::new();
+    let mut bytes = 0;
+    let mut count = 0;
     let mut entries = WalkDir::new(root).min_depth(1).follow_links(true).sort_by_file_name().into_iter();
     while let Some(entry) = entries.next() {
         let entry = match entry {
+            // An excluded entry may be unreadable, or a dangling link.
             Err(error) if error.path().is_some_and(|path| excluded.covers_name(&name_of(path))) => continue,
             entry => entry.map_err(|error| anyhow::anyhow!("{error}"))?,
         };
         let name = name_of(entry.path());
         let mut warn = |problem| warnings.entry(problem).or_default().push(name.clone());
+
         let is_excluded = excluded.covers_name(&name);
         if is_excluded || entry.file_name() == ".git" || is_reserved(&name) {
             if !is_excluded {
@@ -46,29 +52,33 @@ pub(super) fn read(
             }
             continue;
         }
+
         let metadata = entry.metadata()?;
-        (bytes, count) = (bytes + if metadata.is_file() { metadata.len() } else { 0 }, count + 1);
+        bytes += if metadata.is_file() { metadata.len() } else { 0 };
+        count += 1;
         ensure!(
             bytes <= BYTES_MAX && count <= ENTRIES_MAX,
             "`{name}` exceeds a directory's limit of 256 MiB or 200,000 entries"
         );
+
         let contents = contents_of(&entry, &resolved, excluded, warn)
             .with_context(|| format!("cannot store `{name}` (--exclude leaves it out)"))?;
         let Some(contents) = contents else { continue };
         let found = unfinished::find(&String::from_utf8_lossy(&contents));
         hazards.extend(found.map(|(hazard, why)| (hazard, format!("{}: {why}", entry.path().display()))));
-        let (value, value_base64, content_type) = match std::str::from_utf8(&contents) {
-            Ok(text) => (Some(to_raw_value(text)?), None, PLAIN_TEXT),
-            Err(_) => (None, Some(base64::encode(&contents)), "application/octet-stream"),
-        };
-        items.push(Item {
-            value,
-            value_base64,
-            content_type: Some(content_type.to_owned()),
-            ..json_item(name, Box::default())
-        });
+        items.push(file_item(name, &contents)?);
     }
     Ok(Parsed { format: FileFormat::Items, items, warnings })
+}
+
+/// Returns the item for a file, in the form in which a node would report it.
+fn file_item(name: String, contents: &[u8]) -> anyhow::Result<Item> {
+    let (value, value_base64, content_type) = match std::str::from_utf8(contents) {
+        Ok(text) => (Some(to_raw_value(text)?), None, PLAIN_TEXT),
+        Err(_) => (None, Some(base64::encode(contents)), "application/octet-stream"),
+    };
+    let content_type = Some(content_type.to_owned());
+    Ok(Item { value, value_base64, content_type, ..json_item(name, Box::default()) })
 }
 
 /// Returns the bytes of a file, or `None` for a directory.
@@ -79,6 +89,7 @@ fn contents_of(
     mut warn: impl FnMut(&'static str),
 ) -> anyhow::Result<Option<Vec<u8>>> {
     ensure!(entry.file_name().to_str().is_some(), "its name is not UTF-8");
+
     // A link in a pull request must not publish the secrets of the machine that applies it.
     let target = entry.path().canonicalize()?;
     let target = target.strip_prefix(root).ok().filter(|target| target.iter().all(|part| part != ".git"));
@@ -89,12 +100,14 @@ fn contents_of(
             warn("this link is stored as a copy of its target");
         }
     }
+
     if entry.file_type().is_dir() {
         if entry.path().read_dir()?.next().is_none() {
             warn("an empty directory is not stored");
         }
         return Ok(None);
     }
+
     ensure!(entry.file_type().is_file(), "it is not a regular file");
     if entry.metadata()?.permissions().mode() & 0o100 != 0 {
         warn("the permission to execute is not stored");

@@ -18,6 +18,7 @@ pub(super) fn find(text: &str) -> Option<(Hazard, String)> {
             format!("line {} has the marker of an unresolved merge conflict", start + 1),
         ));
     }
+
     let is_encrypted = text.contains(CIPHERTEXT) && text.contains("sops");
     is_encrypted
         .then(|| (Hazard::Encrypted, "the file is encrypted with SOPS; decrypt it with `sops -d`".to_owned()))

@@ -133,16 +133,18 @@ impl Version {
     /// Sets the permissions of a new version's directories, and syncs them.
     pub(super) fn finish(&self, old: &Version, mode: Option<u32>) -> io::Result<()> {
         for (name, entry) in self.entries().filter(|(_, entry)| entry.file_type().is_dir()) {
-            let folder = File::open(entry.path())?;
+            let directory = File::open(entry.path())?;
             if old != self {
-                copy_access(&old.0.join(name), &folder)?;
+                copy_access(&old.0.join(name), &directory)?;
             }
             if entry.depth() == 0 {
                 set_directory_mode(entry.path(), TRAVERSABLE)?;
             } else if let Some(mode) = mode {
-                set_directory_mode(entry.path(), 0o700 | mode & 0o044 | (mode & 0o044) >> 2)?;
+                // Whoever may read the files may also list and enter their directories.
+                let readers = mode & 0o044;
+                set_directory_mode(entry.path(), 0o700 | readers | (readers >> 2))?;
             }
-            folder.sync_all()?;
+            directory.sync_all()?;
         }
 
         set_directory_mode(self.home(), TRAVERSABLE)?;
