@@ -57,8 +57,16 @@ impl RequestContext {
         let permit = service.limiters.backups.try_acquire(self.trace.holder()).ok_or(Limit::Backups)?;
 
         self.confirm_read().await?;
-        self.view_if(|caller| caller.check_backup(&self.view()))?;
-        service.stream_backup(ending, Some(permit)).await
+        self.authorize_backup()?;
+        let source = service.flush_for_backup().await?;
+
+        // The snapshot is newer than the state that was checked, and may contain the first password.
+        self.authorize_backup()?;
+        service.stream_backup(source, ending, Some(permit))
+    }
+
+    fn authorize_backup(&self) -> Result<(), Error> {
+        self.view_if(|caller| caller.check_backup(&self.view())).map(drop)
     }
 }
 
@@ -66,19 +74,24 @@ impl Service {
     /// Starts a scheduled backup. It needs no permit, so it never keeps a client from taking a backup.
     pub(crate) async fn start_scheduled_backup(&self) -> Result<(Header, BackupStream), Error> {
         self.handle.confirm_read(Instant::now() + self.limits.request_timeout).await?;
-        self.stream_backup(BackupEnding::EndFrame, None).await
+        let source = self.flush_for_backup().await?;
+        self.stream_backup(source, BackupEnding::EndFrame, None)
     }
 
-    /// Flushes the store, and streams a snapshot of it. The backup thread holds `permit` until it ends.
-    async fn stream_backup(
+    /// Flushes the store, and returns a snapshot of it.
+    async fn flush_for_backup(&self) -> Result<SnapshotSource, Error> {
+        let flushing = self.handle.begin_backup(Instant::now() + FLUSH_TIMEOUT);
+        let flushed = tokio::time::timeout(FLUSH_TIMEOUT, flushing).await;
+        Ok(flushed.map_err(|_| Limit::BackupFlushTime)??)
+    }
+
+    /// Streams a snapshot as a backup. The backup thread holds `permit` until it ends.
+    fn stream_backup(
         &self,
+        source: SnapshotSource,
         ending: BackupEnding,
         permit: Option<FairPermit>,
     ) -> Result<(Header, BackupStream), Error> {
-        let flushing = self.handle.begin_backup(Instant::now() + FLUSH_TIMEOUT);
-        let source =
-            tokio::time::timeout(FLUSH_TIMEOUT, flushing).await.map_err(|_| Limit::BackupFlushTime)??;
-
         let status = self.handle.status();
         let header = describe(&status, &source);
         let mut extensions = Extensions::default();

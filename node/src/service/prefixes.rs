@@ -25,11 +25,12 @@ impl RequestContext {
     pub(crate) async fn quota_effects(&self, operation: Operation) -> Result<Vec<QuotaEffect>, Error> {
         let Operation::Bulk(bulk) = operation else { return Ok(Vec::new()) };
         let view = self.view();
+        let caller = self.caller.reauthorized(&view);
         let quotas = self.read_large(move || view.quota_effects(&bulk)).await??;
 
         let mut effects = Vec::new();
         for quota in quotas {
-            if self.caller.may_read_prefix(&quota.prefix) {
+            if caller.may_read_prefix(&quota.prefix) {
                 add_effects(&mut effects, quota);
             } else {
                 quota.check().map_err(Error::QuotaExceeded)?;

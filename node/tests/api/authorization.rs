@@ -320,7 +320,7 @@ async fn a_watch_that_is_reading_history_is_authorized_again() {
     // The history exceeds the socket buffers, so the watches stall while the test does not read.
     for _ in 0..12 {
         let put = Put { key: "a/e/1".into(), value: vec![b'1'; 1 << 20].into(), ..Put::default() };
-        closed.server.apply(Operation::Put(put)).await;
+        closed.server.apply_as("root", Operation::Put(put));
     }
     let mut watches = Vec::new();
     for line in [HTTP_WATCH, ETCD_WATCH] {

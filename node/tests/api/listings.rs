@@ -8,8 +8,8 @@ use crate::client::TestResponse;
 use crate::server::{EngineMode, Setup, eventually};
 use balsa_engine::status::SpaceStatus;
 use balsa_store::command::{
-    AcquireLock, GrantLease, Operation, PrefixRule, Put, PutPrefixRule, PutRole, PutUser, SetFeatureLevel,
-    User, lease_of_id,
+    AcquireLock, GrantLease, Operation, PrefixRule, Put, PutPrefixRule, PutRole, PutUser, Reply,
+    SetFeatureLevel, User, lease_of_id,
 };
 use balsa_store::{FEATURE_LEVEL, StoreConfig};
 use serde_json::{Value, json};
@@ -471,6 +471,44 @@ async fn a_backup_needs_admin_once_it_contains_a_password() {
         assert_eq!(send_with(&node, ALL_BUT_ADMIN, "GET /v1/backup").await.status, status, "{name}");
     }
     assert_eq!(send_with(&node, "admin=", "GET /v1/backup").await.status, 200);
+}
+
+#[tokio::test]
+async fn a_backup_needs_admin_if_the_first_password_arrives_before_its_snapshot() {
+    let node = start().await;
+    let web = sign_in(&node, "web", ALL_BUT_ADMIN).await;
+    node.server.set_mode(EngineMode::Busy);
+    let taken = node.server.taken();
+    let add_password = async {
+        eventually("the ReadIndex", || node.server.taken() > taken).await;
+        node.server.set_mode(EngineMode::Lags(Reply { result: None, replayed: false }));
+        let user = Some(User { hash: "hash".to_owned(), ..User::default() });
+        let put = PutUser { name: "late".to_owned(), user, if_access: None };
+        node.server.apply_as("root", Operation::PutUser(put));
+
+        // The node runs on this thread. By the end of a later request, the backup has checked the old state.
+        send(&node, &web, "GET /livez").await;
+        node.server.set_mode(EngineMode::Works);
+    };
+
+    let (response, ()) = tokio::join!(send(&node, &web, "GET /v1/backup"), add_password);
+
+    assert_eq!(response.status, 403);
+}
+
+#[tokio::test]
+async fn a_dry_run_hides_a_quota_from_a_caller_that_has_just_lost_access() {
+    let node = start().await;
+    put_rule(&node, "a/", quota(2));
+    let web = sign_in(&node, "web", "read=a/b/ write=a/").await;
+    put_extra_role(&node, "read=a/").await;
+    let line = r#"POST /v1/bulk {"changes":[{"key":"a/b/1","revision":0,"value":1}],"dry_run":true}"#;
+
+    let before: Value = send(&node, &web, line).await.json();
+    let after = send_while_losing_extra_role(&node, &web, line).await;
+
+    assert_eq!(column(&before["quotas"], "prefix"), json!(["a/"]));
+    assert_eq!((after.status, mentions(after.text(), "quotas")), (200, false), "{after:?}");
 }
 
 /// Sends a request, and deletes the role `extra` after the request is authorized but before it reads.
