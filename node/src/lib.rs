@@ -61,5 +61,7 @@ pub mod dev;
 
 pub mod probe;
 
+pub mod runtime;
+
 #[cfg(test)]
 mod reference;

@@ -7,13 +7,10 @@ use balsa_backup::parse_cluster;
 use balsa_etcd_snapshot::Authentication;
 use balsa_node::config::{self, Config, ServeArgs, Settings};
 use balsa_node::data_dir::{self, cluster_key, temporary};
-use balsa_node::dev::{self, DevArgs};
-use balsa_node::kubernetes::pre_stop;
+use balsa_node::dev::DevArgs;
 use balsa_node::logging;
-use balsa_node::probe;
 use balsa_node::repair::{self, RepairError, RestoreOptions, Tokens};
-use balsa_node::server;
-use balsa_node::shell::BLOCKING_THREADS_MAX;
+use balsa_node::runtime;
 use balsa_tls::{ca_certificates, jwt, new_key};
 use balsa_wire::environment;
 use balsa_wire::repair::RecoveryLook;
@@ -29,7 +26,6 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use tokio::signal::unix::{SignalKind, signal};
 
 /// The node frees most memory on a different thread than the one that allocated it. That pattern is slow with
 /// the system allocator, which keeps returning memory to the kernel and requesting it again.
@@ -130,7 +126,7 @@ fn main() -> ExitCode {
 
     let outcome = match command {
         Command::Serve(args) => serve(*args),
-        Command::Ready { listen } => run(probe::check_ready(listen)),
+        Command::Ready { listen } => runtime::check_ready(listen),
         Command::PreStop(args) => pre_stop(*args),
         Command::Crash { data } => data_dir::kill_holder(&data),
         Command::Recover { repair, json, new_cluster, allow_damage } => {
@@ -146,7 +142,7 @@ fn main() -> ExitCode {
         }
         Command::Ca { cluster_key } => ca(&cluster_key).map(|certificates| print!("{certificates}")),
         Command::AdminToken(args) => admin_token(&args).map(|token| println!("{token}")),
-        Command::Dev(args) => run(async { dev::run(args, terminated_or_hung_up()).await }),
+        Command::Dev(args) => runtime::dev(args),
     };
 
     let code = match outcome {
@@ -213,21 +209,14 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
         }
     }
 
-    run(async {
-        // Operators send SIGHUP to reload certificates. The node reloads them by itself, so this handler only
-        // keeps the signal from terminating the process.
-        let _hangups = signal(SignalKind::hangup());
-        Ok(server::serve(config, terminated()).await?)
-    })
+    runtime::serve(config)
 }
 
 fn pre_stop(args: ServeArgs) -> anyhow::Result<()> {
     let config = args.load()?;
-    run(async {
-        let released = pre_stop::wait(&config).await?;
-        print_message(format_args!("the Pod may stop: {released}"));
-        Ok(())
-    })
+    let reason = runtime::pre_stop(&config)?;
+    print_message(format_args!("the Pod may stop: {reason}"));
+    Ok(())
 }
 
 /// Arguments shared by the repair commands.
@@ -533,44 +522,5 @@ impl RepairArgs {
             written => written.map_err(|error| anyhow!("the output is incomplete: {error}"))?,
         }
         Ok(())
-    }
-}
-
-fn run(future: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .max_blocking_threads(BLOCKING_THREADS_MAX)
-        .enable_all()
-        .build();
-    let runtime = runtime.map_err(|error| anyhow!("cannot start threads: {error}"))?;
-    let outcome = runtime.block_on(future);
-    runtime.shutdown_background(); // exit without waiting for the runtime's remaining tasks
-    outcome
-}
-
-/// Returns a future that resolves on SIGTERM or SIGINT. The handlers are installed immediately, before the
-/// first poll, because PID 1 in a container ignores signals that have no handler.
-fn terminated() -> impl Future<Output = ()> {
-    let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
-    async {
-        let (Ok(mut terminate), Ok(mut interrupt)) = signals else { return std::future::pending().await };
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    }
-}
-
-/// Returns a future that resolves on SIGTERM, SIGINT or SIGHUP (unless SIGHUP is ignored, as under `nohup`).
-/// Nodes survive a hangup, so `dev` has to stop them when its terminal closes.
-fn terminated_or_hung_up() -> impl Future<Output = ()> {
-    let terminated = terminated();
-    let hangups = if balsa_sys::ignores_hangups() { None } else { signal(SignalKind::hangup()).ok() };
-    async {
-        let Some(mut hangups) = hangups else { return terminated.await };
-        tokio::select! {
-            () = terminated => {}
-            _ = hangups.recv() => {}
-        }
     }
 }

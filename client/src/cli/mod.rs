@@ -39,12 +39,36 @@ use crate::WriteError;
 use args::Command;
 use error::CliError;
 use output::{Output, hints};
+use std::io::Write as _;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
+use tokio::runtime::Builder;
 
 /// How long an interactive command waits for a response before it prints a notice.
 const SLOW_NOTICE_DELAY: Duration = Duration::from_secs(1);
+
+/// Starts a tokio runtime that suits the command, and calls [`run`] on it.
+///
+/// A future is compiled in the crate that polls it, so this function keeps the binary from compiling the
+/// commands' futures again.
+pub fn run_blocking(args: Args) -> ExitCode {
+    // Threads inherit the priority, so lower it before the runtime starts any.
+    if args.is_heavy() {
+        balsa_sys::lower_thread_priority();
+    }
+
+    let mut runtime =
+        if args.needs_one_thread() { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    match runtime.enable_all().build() {
+        Ok(runtime) => runtime.block_on(run(args)),
+        Err(error) => {
+            // A closed standard error is harmless, because the exit code reports the failure too.
+            let _ = writeln!(std::io::stderr(), "balsa: cannot start: {error}");
+            ExitCode::from(EXIT_NOT_APPLIED)
+        }
+    }
+}
 
 /// Runs the command, prints its result and returns the exit code.
 pub async fn run(args: Args) -> ExitCode {
