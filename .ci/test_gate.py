@@ -77,6 +77,12 @@ class GateTest(unittest.TestCase):
         self.assertIn("skipped: one; skipped: two", self.output)
         self.assertEqual(self.gate("--form ci --resume"), (0, "a"))
 
+    def test_a_long_only_suite_is_not_part_of_the_gate(self):
+        self.define(a="true", b="true")
+        self.shell("sed -i '/^b/s/{/{ long_only = true,/' .ci/suites.toml")
+        self.assertEqual(self.gate(), (0, "a"))
+        self.assertEqual(self.gate("--form long"), (0, "a b"))
+
     def test_a_result_is_kept_until_its_inputs_change(self):
         self.define(plain="true", docs="true", lint="true")
         self.shell("""sed -i '/^docs/s/{/{ inputs = ["*.md"],/; /^lint/s/{/{ inputs = ["*"],/' .ci/suites.toml""")
