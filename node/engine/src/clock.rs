@@ -8,6 +8,8 @@
 //! partitioned or paused may have stamped times that the rest of the cluster never reached.
 
 use balsa_raft::{Index, Term};
+use balsa_store::command;
+use bytes::Bytes;
 use std::collections::VecDeque;
 
 /// The cluster time that a leader has announced, so that an idle cluster need not log it.
@@ -34,6 +36,8 @@ pub struct ClusterClock {
     seen_ms: u64,
     announced: Option<LeaderTime>,
     leading: Option<Leading>,
+    /// The wall clock, which only labels revisions.
+    unix_ms: Option<u64>,
 }
 
 /// The state that a leader needs to advance cluster time: when its leadership began, and the newest timestamp
@@ -51,7 +55,13 @@ struct Leading {
 impl ClusterClock {
     /// Creates a clock from the store's applied index and the cluster time at that index.
     pub fn new(applied: Index, time_ms: u64) -> ClusterClock {
-        ClusterClock { logged: [(applied, time_ms)].into(), seen_ms: 0, announced: None, leading: None }
+        ClusterClock {
+            logged: [(applied, time_ms)].into(),
+            seen_ms: 0,
+            announced: None,
+            leading: None,
+            unix_ms: None,
+        }
     }
 
     /// Returns the newest timestamp in the log.
@@ -67,7 +77,8 @@ impl ClusterClock {
     /// Records the time of the leader that wrote the log's last entry.
     pub fn announce(&mut self, now_ms: u64, time: LeaderTime) {
         if time.time_ms > self.known_ms() {
-            (self.announced, self.seen_ms) = (Some(time), now_ms);
+            self.announced = Some(time);
+            self.seen_ms = now_ms;
         }
     }
 
@@ -147,6 +158,18 @@ impl ClusterClock {
             // A new leader may propose before it has started this clock.
             None => self.known_ms(),
         }
+    }
+
+    /// Sets the Unix time with which [`ClusterClock::stamp_command`] labels commands.
+    pub(crate) fn set_wall_clock(&mut self, unix_ms: u64) {
+        self.unix_ms = Some(unix_ms);
+    }
+
+    /// Adds the cluster time, and the wall clock if it is known, to an encoded command that is proposed now.
+    pub(crate) fn stamp_command(&mut self, now_ms: u64, command: Bytes) -> Bytes {
+        let command =
+            self.unix_ms.map(|unix_ms| command::with_wall_clock(&command, unix_ms)).unwrap_or(command);
+        command::stamp(command, self.stamp(now_ms))
     }
 
     /// Returns how far cluster time is ahead of the newest timestamp in the log, in ms. Cluster time falls

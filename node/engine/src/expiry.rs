@@ -12,9 +12,9 @@
 //! [`EXPIRE_BATCH`] leases and keys of one owner, or 12,800 per second by default, so mass expiry leaves most
 //! of the capacity for writes. A leader change adds the time without a leader, plus at most [`UNLOGGED_MS`].
 
-use super::Engine;
-use super::clock::LeaderTime;
-use super::event::Tickets;
+use crate::Engine;
+use crate::clock::LeaderTime;
+use crate::event::Tickets;
 use balsa_raft::{Index, NodeId};
 use balsa_store::command::{Expire, Operation};
 use balsa_store::{FIRST_LEVEL, LeaderHints};
@@ -39,16 +39,56 @@ pub(super) struct Expiry {
     is_time_wanted: bool,
 }
 
-impl<T: Tickets> Engine<T> {
+impl Expiry {
     /// Clears the pending `Expire` proposal once the store has applied its index.
-    pub(super) fn note_expired(&mut self) {
-        self.expiry.proposed = self.expiry.proposed.filter(|proposed| *proposed > self.applied);
+    pub(super) fn note_applied(&mut self, applied: Index) {
+        self.proposed.take_if(|proposed| *proposed <= applied);
     }
 
     /// Clears the pending `Expire` proposal after a change of term or leader, which may have discarded the
     /// proposal.
-    pub(super) fn forget_expiry(&mut self) {
-        self.expiry.proposed = None;
+    pub(super) fn forget_proposal(&mut self) {
+        self.proposed = None;
+    }
+
+    /// Makes a leader log its time within [`UNLOGGED_MS`].
+    pub(super) fn log_time_soon(&mut self) {
+        self.is_time_wanted = true;
+    }
+
+    fn is_pending(&self) -> bool {
+        self.proposed.is_some()
+    }
+
+    /// Records an attempt to propose the command, with its index if the Raft core accepted it.
+    fn note_attempt(&mut self, index: Option<Index>) {
+        self.proposed = index;
+        self.is_time_wanted = false;
+    }
+
+    /// Returns whether the log's newest timestamp, `unlogged_ms` ago, is too old for a deadline in
+    /// `remaining_ms`. A member with an older build learns the time only from the log.
+    fn must_log_time(
+        &self,
+        unlogged_ms: u64,
+        remaining_ms: u64,
+        has_older_build: impl FnOnce() -> bool,
+    ) -> bool {
+        if unlogged_ms < UNLOGGED_MS {
+            return false;
+        }
+        let limit_ms = UNLOGGED_MS_MAX.min(remaining_ms / UNLOGGED_DIVISOR);
+        unlogged_ms >= limit_ms || self.is_time_wanted || has_older_build()
+    }
+}
+
+impl<T: Tickets> Engine<T> {
+    /// As leader, proposes an `Expire` command if one is due and none is pending.
+    pub(super) fn maybe_expire(&mut self) {
+        if self.raft.is_leader() && !self.expiry.is_pending() && self.is_expiry_due() {
+            let index = self.propose_own(Operation::Expire(Expire { limit: EXPIRE_BATCH }));
+            self.expiry.note_attempt(index);
+        }
     }
 
     /// Records a leader's time, if this node's log ends with that leader's entries.
@@ -58,36 +98,53 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Makes a leader log its time within [`UNLOGGED_MS`].
-    pub(super) fn log_time_soon(&mut self) {
-        self.expiry.is_time_wanted = true;
-    }
+    /// Returns whether the deadline of a lease or lock wait has passed, an idle store keeps expired replies,
+    /// or the log's newest timestamp is too old.
+    fn is_expiry_due(&mut self) -> bool {
+        let Some(next_ms) = next_deadline_ms(&self.hints) else { return false };
+        let time_ms = self.clock.stamp(self.now_ms);
+        if time_ms >= next_ms {
+            return true;
+        }
 
-    /// Returns whether the log's newest timestamp is too old for a deadline in `remaining_ms`.
-    fn must_log_time(&mut self, remaining_ms: u64) -> bool {
+        // Unlogged time matters only to leases and lock waits, which a crash of all members would extend.
+        let Some(due_ms) = self.hints.due_ms else { return false };
         let unlogged_ms = self.clock.unlogged_ms(self.now_ms);
         let is_older_build = |id| self.reported_level(NodeId(id)).unwrap_or(self.level()) < LEADER_TIME_LEVEL;
-        unlogged_ms >= UNLOGGED_MS
-            && (unlogged_ms >= UNLOGGED_MS_MAX.min(remaining_ms / UNLOGGED_DIVISOR)
-                || self.expiry.is_time_wanted
-                || self.directory.members.iter().any(|member| is_older_build(member.id)))
+        let has_older_build = || self.directory.members.iter().any(|member| is_older_build(member.id));
+        self.expiry.must_log_time(unlogged_ms, due_ms - time_ms, has_older_build)
+    }
+}
+
+/// Returns the cluster time at which the store next needs an `Expire` command.
+fn next_deadline_ms(hints: &LeaderHints) -> Option<u64> {
+    // Clients' writes normally do the cleanup. The first feature level has no command for it.
+    let cleanup_ms = hints.cleanup_ms.filter(|_| hints.feature_level > FIRST_LEVEL);
+    let cleanup_ms = cleanup_ms.map(|cleanup_ms| cleanup_ms.saturating_add(UNLOGGED_MS));
+    hints.due_ms.into_iter().chain(cleanup_ms).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_is_logged_after_a_hundredth_of_the_remaining_time_within_bounds() {
+        let expiry = Expiry::default();
+        for (remaining_ms, limit_ms) in [(5_000, UNLOGGED_MS), (500_000, 5_000), (u64::MAX, UNLOGGED_MS_MAX)]
+        {
+            assert!(!expiry.must_log_time(limit_ms - 1, remaining_ms, || false));
+            assert!(expiry.must_log_time(limit_ms, remaining_ms, || false));
+        }
     }
 
-    /// As leader, proposes an `Expire` command if the deadline of a lease or lock wait has passed, if the
-    /// log's newest timestamp is too old, or if an idle store keeps expired replies.
-    pub(super) fn maybe_expire(&mut self) {
-        if !self.raft.is_leader() || self.expiry.proposed.is_some() {
-            return;
-        }
-        let LeaderHints { due_ms, cleanup_ms, feature_level, .. } = *self.leader_hints();
-        // Clients' writes normally do the cleanup. The first feature level has no command for it.
-        let cleanup_ms =
-            cleanup_ms.filter(|_| feature_level > FIRST_LEVEL).map(|ms| ms.saturating_add(UNLOGGED_MS));
-        let Some(next_ms) = due_ms.into_iter().chain(cleanup_ms).min() else { return };
-        let time_ms = self.clock.stamp(self.now_ms);
-        if time_ms >= next_ms || due_ms.is_some_and(|due_ms| self.must_log_time(due_ms - time_ms)) {
-            self.expiry.is_time_wanted = false;
-            self.expiry.proposed = self.propose_own(Operation::Expire(Expire { limit: EXPIRE_BATCH }));
-        }
+    #[test]
+    fn a_member_that_may_lack_the_announced_time_gets_it_from_the_log() {
+        let mut expiry = Expiry::default();
+        assert!(expiry.must_log_time(UNLOGGED_MS, u64::MAX, || true));
+        expiry.log_time_soon();
+        assert!(expiry.must_log_time(UNLOGGED_MS, u64::MAX, || false));
+        expiry.note_attempt(Some(Index(7)));
+        assert!(!expiry.must_log_time(UNLOGGED_MS, u64::MAX, || false));
     }
 }

@@ -15,79 +15,158 @@
 //! Events are batched: the driver calls [`Engine::handle`] any number of times, then [`Engine::finish`] once
 //! to collect the effects. This lets the core combine a batch's entries into one message per peer.
 //!
+//! The engine's state is divided into *parts*, such as `Writes`, `Connections` and `Retention`. A part has
+//! private fields and gets its inputs as arguments, so it can be read and tested without an engine. The
+//! methods of [`Engine`] connect the parts with each other and with the Raft core, in one module per topic.
+//!
 //! Invariants:
 //! - Every ticket gets exactly one response.
-//! - A vote or acknowledgement is sent only after the log write behind it is durable ([`PersistToken`]).
+//! - A vote or acknowledgement is sent only after the log write behind it is durable
+//!   ([`balsa_raft::PersistToken`]).
 //! - The applied index never exceeds the commit index.
 //!
 //! `docs/internals/engine.md` is a guided tour with a reading order.
 
-mod address_filter;
-mod admin;
-pub mod apply_jobs;
-pub mod apply_stage;
-mod archive;
-pub mod boot;
-pub mod clock;
-mod config;
-mod connections;
-pub mod directory;
+// The modules are in reading order. First come the engine's inputs and outputs.
 pub mod event;
-pub mod evidence;
-mod expiry;
-pub mod flush_stage;
-pub mod health;
-mod idle;
-mod integrity;
-mod levels;
-pub mod limit;
-pub mod log_stage;
-mod members;
-pub mod message;
-mod peer_events;
-mod reads;
-mod ready;
-mod repair;
+
 pub mod request;
-pub mod safety;
-pub mod snapshot_frame;
-pub mod snapshot_receive;
-pub mod snapshot_send;
-mod snapshots;
-mod space;
+
+pub mod limit;
+
+pub mod message;
+
 pub mod status;
-mod status_builder;
+
+mod config;
+
+// The event loop, which begins in this file.
+mod peer_events;
+
+mod connections;
+
+mod ready;
+
+mod persist_queue;
+
+// The write path and the read path.
+mod writes;
+
+mod write_window;
+
+mod to_leader;
+
+mod reads;
+
+mod freshness;
+
+// The stages that do the disk work, and their recovery at startup.
+pub mod log_stage;
+
+pub mod apply_stage;
+
+pub mod apply_jobs;
+
+pub mod flush_stage;
+
+pub mod boot;
+
+// Members: their addresses and health, and membership changes.
+pub mod directory;
+
+mod membership;
+
+mod members;
+
+mod addresses;
+
+mod address_filter;
+
+pub mod health;
+
+mod admin;
+
+pub mod safety;
+
+mod removal;
+
+// Log compaction and snapshots.
+mod retention;
+
+mod log_release;
+
+mod archive;
+
+mod snapshots;
+
+pub mod snapshot_frame;
+
+pub mod snapshot_send;
+
+pub mod snapshot_receive;
+
+// The leader's own proposals: expiry, feature levels and disk space.
+pub mod clock;
+
+mod expiry;
+
+mod levels;
+
 pub mod storage;
+
+mod space;
+
+// Disks that are damaged or have lost data.
+mod repair;
+
+pub mod evidence;
+
+mod integrity;
+
+// The life of the process.
+mod status_builder;
+
+mod leader_history;
+
+mod idle;
+
+mod shutdown;
+
 #[cfg(test)]
 mod tests;
-mod to_leader;
-mod write_window;
-mod writes;
 
 pub use config::{EngineConfig, StartKind};
 pub use event::{Committed, Effect, Event, LogJob, OfferDecision, Origin, Tickets};
 
-use crate::address_filter::AddressFilter;
-use crate::admin::{AdminRequests, CatchUpTarget};
+use crate::addresses::AddressBook;
+use crate::admin::AdminRequests;
+use crate::archive::Archived;
 use crate::clock::ClusterClock;
+use crate::connections::Connections;
 use crate::directory::Directory;
 use crate::evidence::Mark;
 use crate::expiry::Expiry;
+use crate::freshness::Freshness;
 use crate::health::Health;
+use crate::idle::Load;
 use crate::integrity::Integrity;
+use crate::leader_history::LeaderHistory;
 use crate::levels::Levels;
 use crate::members::Members;
+use crate::persist_queue::PersistQueue;
 use crate::reads::Reads;
+use crate::removal::Removal;
 use crate::repair::Repair;
+use crate::retention::Retention;
+use crate::shutdown::Shutdown;
 use crate::snapshots::OutgoingSnapshots;
 use crate::space::SpacePolicy;
 use crate::storage::Storage;
 use crate::writes::Writes;
 use balsa_log::LogStart;
-use balsa_raft::ready::{PersistToken, SnapshotMeta};
-use balsa_raft::{Index, NodeId, Raft, Term};
+use balsa_raft::ready::SnapshotMeta;
+use balsa_raft::{Index, NodeId, Raft};
 use balsa_store::LeaderHints;
-use std::collections::{BTreeSet, VecDeque};
 
 /// The route from this node to the current leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -105,76 +184,51 @@ enum LeaderRoute {
 pub struct Engine<T: Tickets> {
     config: EngineConfig,
     raft: Raft,
+    /// The members of the newest membership in the log, which may be uncommitted.
     directory: Directory,
     clock: ClusterClock,
+    /// The time of the latest event, on the process's monotonic clock.
     now_ms: u64,
     ticks: u64,
+    /// The index up to which the store has applied the log.
     applied: Index,
-    /// The catch-up target: a leader's term, and its commit index when this node first heard from that
-    /// leader. The node has caught up once it has applied that index, and the target then changes only with a
-    /// repair of the store.
-    catch_up_to: Option<(Term, Index)>,
-    /// The highest commit index that any leader has announced. It is ahead of the Raft core's commit index
-    /// while this node lags, but can be lower on a leader, which receives no announcements.
-    leader_commit: Index,
-    /// The term of the last leader that announced its commit index. A new leader's commit index is unknown
-    /// until its first append.
-    leader_commit_term: Term,
-    /// The last time at which the store was known to contain every committed entry, on the `now_ms` clock.
-    fresh_ms: u64,
-    /// The peers to which this node has an open connection.
-    connected: BTreeSet<NodeId>,
-    /// Connected peers that have sent nothing since they connected. Such a peer may have restarted with a
-    /// different build.
-    awaiting_first_message: BTreeSet<NodeId>,
-    /// The peers whose streams to this node are open.
-    inbound: BTreeSet<NodeId>,
-    /// The state of the other members, and whether this node has been removed.
-    members: Members,
-    address_filter: AddressFilter,
-    levels: Levels,
-    storage: Storage,
-    space_policy: SpacePolicy,
-    health: Health,
-    integrity: Integrity,
-    repair: Repair,
-    expiry: Expiry,
-    load: idle::Load,
-    /// Raft messages that must wait until a log write is durable, grouped by the token of that write, oldest
-    /// first.
-    awaiting_persist: VecDeque<(PersistToken, Vec<balsa_raft::message::Message>)>,
+    /// The store's latest hints about maintenance that a leader should propose, and its feature level.
+    hints: LeaderHints,
+    /// The effects of the current batch.
+    effects: Vec<Effect<T>>,
+    status_changed: bool,
+
+    // The pending requests.
     writes: Writes<T>,
     reads: Reads<T>,
     admins: AdminRequests<T>,
-    catch_up_target: CatchUpTarget,
-    snapshots_out: OutgoingSnapshots,
-    archived: archive::Archived,
-    /// The log index up to which the store is durable, and at which its snapshots are taken.
-    durable: Index,
-    /// The log index of the store's newest flush since this node started.
-    last_flush: Index,
-    /// The log index of the store's second-newest flush. Under load, only log entries up to this index are
-    /// dropped.
-    flushed_before: Index,
-    /// The log index of the pending proposal to compact the store's history. At most one is pending.
-    compacting: Option<Index>,
-    /// The wall clock, which only labels revisions.
-    unix_ms: Option<u64>,
-    leader_changes: u64,
-    /// The term in which this process has started, or has resumed after a loss. Only there does it campaign
-    /// without a timeout.
-    first_term: Term,
-    /// The most recent known leader, with its term.
-    last_leader: Option<(Term, NodeId)>,
-    stopping: Option<Stopping>,
-    effects: Vec<Effect<T>>,
-    status_changed: bool,
-}
 
-/// The state of a graceful shutdown.
-struct Stopping {
-    deadline_ms: u64,
-    handed_over: bool,
+    // The other members.
+    connections: Connections,
+    addresses: AddressBook,
+    members: Members,
+    health: Health,
+    leaders: LeaderHistory,
+
+    // The log.
+    awaiting_persist: PersistQueue,
+    retention: Retention,
+    archived: Archived,
+    snapshots_out: OutgoingSnapshots,
+
+    // The store.
+    freshness: Freshness,
+    expiry: Expiry,
+    levels: Levels,
+    storage: Storage,
+    space_policy: SpacePolicy,
+    repair: Repair,
+    integrity: Integrity,
+
+    // The life of this node.
+    load: Load,
+    removal: Option<Removal>,
+    shutdown: Shutdown,
 }
 
 impl<T: Tickets> Engine<T> {
@@ -187,55 +241,46 @@ impl<T: Tickets> Engine<T> {
         hints: LeaderHints,
         mark: Option<Mark>,
     ) -> Engine<T> {
-        let last_id = config.incarnation << 12;
-        let (applied, first_term) = (raft.applied_index(), raft.term());
+        let last_request_id = config.incarnation << 12;
+        let applied = raft.applied_index();
         let mut space_policy = SpacePolicy::default();
         space_policy.note_history(0, &hints.history);
 
         let mut engine = Engine {
-            address_filter: AddressFilter::new(&config),
+            writes: Writes::new(last_request_id),
+            reads: Reads::new(last_request_id),
+            admins: AdminRequests::new(last_request_id),
+            connections: Connections::default(),
+            addresses: AddressBook::new(&config),
+            members: Members::new(config.id, config.alive_ms),
+            health: Health::default(),
+            leaders: LeaderHistory::new(raft.term()),
+            awaiting_persist: PersistQueue::default(),
+            retention: Retention::new(applied),
+            archived: Archived::default(),
+            snapshots_out: OutgoingSnapshots::default(),
+            freshness: Freshness::default(),
+            expiry: Expiry::default(),
+            levels: Levels::new(),
+            storage: Storage::new(config.id, config.disk_headroom_bytes, config.quota_bytes),
+            space_policy,
+            repair: Repair::default(),
+            integrity: Integrity::default(),
+            load: Load::default(),
+            removal: None,
+            shutdown: Shutdown::default(),
             config,
             raft,
             directory: Directory::default(),
             clock,
             now_ms: 0,
-            unix_ms: None,
             ticks: 0,
             applied,
-            catch_up_to: None,
-            leader_commit: Index::ZERO,
-            leader_commit_term: Term(0),
-            fresh_ms: 0,
-            connected: BTreeSet::new(),
-            awaiting_first_message: BTreeSet::new(),
-            inbound: BTreeSet::new(),
-            members: Members::default(),
-            levels: Levels::new(hints),
-            storage: Storage::default(),
-            space_policy,
-            health: Health::default(),
-            integrity: Integrity::default(),
-            repair: Repair::default(),
-            expiry: Expiry::default(),
-            load: idle::Load::default(),
-            awaiting_persist: VecDeque::new(),
-            writes: Writes::new(last_id),
-            reads: Reads::new(last_id),
-            admins: AdminRequests::new(last_id),
-            catch_up_target: CatchUpTarget::default(),
-            snapshots_out: OutgoingSnapshots::default(),
-            archived: archive::Archived::default(),
-            durable: applied,
-            last_flush: Index::ZERO,
-            flushed_before: Index::ZERO,
-            compacting: None,
-            leader_changes: 0,
-            first_term,
-            last_leader: None,
-            stopping: None,
+            hints,
             effects: Vec::new(),
             status_changed: true,
         };
+
         engine.membership_changed();
         engine.start_integrity(mark);
         engine
@@ -243,246 +288,85 @@ impl<T: Tickets> Engine<T> {
 
     /// Sets the wall clock, as Unix time in milliseconds. A leader adds it to the commands that it proposes.
     pub fn set_wall_clock(&mut self, unix_ms: u64) {
-        self.unix_ms = Some(unix_ms);
+        self.clock.set_wall_clock(unix_ms);
     }
 
     /// Handles one event. The next [`Engine::finish`] returns its effects.
     pub fn handle(&mut self, now_ms: u64, event: Event<T>) {
         self.now_ms = self.now_ms.max(now_ms);
+
         match event {
             Event::Tick => self.tick(),
+            Event::Stop => self.handle_stop(),
+
+            // Requests from this node's clients.
             Event::Write { ticket, command, repeatable, deadline_ms } => {
                 self.handle_write(ticket, command, repeatable, deadline_ms);
             }
             Event::Read { ticket, deadline_ms } => self.handle_read(ticket, deadline_ms),
             Event::Admin { ticket, request, deadline_ms } => self.handle_admin(ticket, request, deadline_ms),
+
+            // The peer transport.
             Event::Message { from, message } => self.handle_message(from, message),
-            Event::Receiving(peer) => {
-                self.heard_from(peer);
-                self.raft.handle_partial_message(peer);
-            }
+            Event::Receiving(peer) => self.handle_receiving(peer),
             Event::Connected(peer) => self.handle_connected(peer),
             Event::Disconnected(peer) => self.handle_disconnected(peer),
-            Event::InboundOpened(peer) => self.handle_inbound_opened(peer),
+            Event::InboundOpened(peer) => self.connections.note_inbound_opened(peer),
             Event::InboundClosed(peer) => self.handle_inbound_closed(peer),
             Event::AddressConfirmed(address) => self.confirm_address(&address),
             Event::ToldRemoved { by } => self.handle_told_removed(by),
             Event::NotSent { to, message } => self.handle_not_sent(to, message),
+
+            // The log, apply and flush stages.
             Event::Persisted(token) => self.handle_persisted(token),
             Event::ArchiveRead(read) => self.handle_archive_read(read),
             Event::Applied { index, hints } => self.handle_applied(index, hints),
             Event::Flushed(index) => self.handle_flushed(index),
+
+            // Snapshot transfers.
             Event::SnapshotBegun { to, index } => self.handle_snapshot_begun(to, index),
             Event::SnapshotSent { to, index } => self.handle_snapshot_sent(to, index),
             Event::SnapshotOffered { from, term, offer } => self.handle_snapshot_offered(from, term, offer),
             Event::SnapshotInstalled { meta, time_ms, hints } => {
                 self.handle_snapshot_installed(meta, time_ms, hints);
             }
+
+            // The state of this node's data and disk.
             Event::StoreDamaged { applied } => self.handle_store_damaged(applied),
             Event::StoreResumed { applied, durable, time_ms } => {
                 self.handle_store_resumed(applied, durable, time_ms);
             }
             Event::LogDamaged => self.handle_log_damaged(),
-            Event::Digests(digests) => self.integrity.digests = digests,
+            Event::Digests(digests) => self.integrity.note_digests(digests),
             Event::Notice(kind, detail) => {
                 self.set_notice(kind, detail);
             }
             Event::Space(space) => self.handle_space(space),
             Event::DiskProbed { took_ms } => self.health.disk_probed(self.now_ms, took_ms),
             Event::Backups(times) => self.health.note_backups(times),
-            Event::Stop => self.handle_stop(),
         }
     }
 
     /// Ends a batch of events, and returns the batch's effects in the order in which they must be executed.
     pub fn finish(&mut self) -> Vec<Effect<T>> {
+        // Give the core everything that can go now, so that it joins this batch's log write and messages.
         self.maybe_want_initial_level();
         self.dispatch_waiting_writes();
         self.dispatch_waiting_admins();
         self.request_read_index();
+
         let ready = self.raft.take_ready();
         if !ready.is_empty() {
             self.carry_out(ready);
         }
+
+        // A mark describes the core's state, so the log write for that state must have been issued.
         self.advance_mark();
         self.maybe_settle_membership();
         self.maybe_hand_over();
-        self.effects.drain(..).collect() // draining keeps the effect buffer's allocation for the next batch
-    }
 
-    fn maybe_start_first_election(&mut self) {
-        if self.last_leader.is_none() && self.raft.term() == self.first_term {
-            self.raft.maybe_start_first_election(|id| self.connected.contains(&id));
-        }
-    }
-
-    fn tick(&mut self) {
-        self.ticks += 1;
-        if !self.is_removed() {
-            self.raft.tick(); // a node removed from the cluster must not start an election
-        }
-        self.confirm_leadership();
-        self.writes.resume();
-        self.reads.resume();
-        self.trim_archive();
-        self.maybe_expire();
-        if self.ticks.is_multiple_of(self.config.deadline_ticks) {
-            self.request_catch_up_index();
-            self.expire_writes();
-            self.expire_reads();
-            self.expire_admins();
-            self.expire_leaving();
-            self.review_health();
-            self.review_integrity();
-            self.broadcast_progress();
-            self.note_committed();
-            self.forget_snapshots_done();
-            self.advance_repairs();
-            self.maybe_recheck_store();
-            self.advance_log_repair();
-            self.maybe_promote();
-            self.maybe_raise_level();
-            self.maybe_transfer_for_disk_space();
-            self.release_replicated_log(self.flushed_before);
-            self.maybe_release_memory();
-            // Republish the node's status, because its log indexes and replication lag change constantly.
-            self.status_changed = true;
-        }
-    }
-
-    /// Records a message from the leader. `told` is the commit index that the leader announced, which may be
-    /// far beyond this node's log.
-    fn heard_from_leader(&mut self, told: Option<Index>) {
-        if let Some(told) = told {
-            self.leader_commit = self.leader_commit.max(told);
-            self.leader_commit_term = self.raft.term();
-            self.catch_up_with(told);
-        }
-        let has_all = self.applied >= self.leader_commit.max(self.raft.commit_index());
-        if self.is_caught_up() && has_all && self.leader_commit_term == self.raft.term() {
-            self.fresh_ms = self.now_ms;
-        }
-    }
-
-    /// Sets the index that this node must apply to count as caught up: the first commit index that the newest
-    /// leader announces. Does nothing once the node has caught up.
-    fn catch_up_with(&mut self, index: Index) {
-        let term = self.raft.term();
-        if !self.is_caught_up() && self.catch_up_to.is_none_or(|(of, _)| of != term) {
-            // A new leader may announce 0, but a node without the first entry does not even know the members.
-            self.catch_up_to = Some((term, index.max(Index(1))));
-            self.status_changed = true;
-        }
-    }
-
-    fn is_caught_up(&self) -> bool {
-        self.catch_up_to.is_some_and(|(_, index)| self.applied >= index)
-    }
-
-    fn handle_applied(&mut self, index: Index, hints: LeaderHints) {
-        if index < self.applied {
-            // Ignore a late `Applied` event: later entries were already applied without going through the job
-            // queue, and the store's maintenance hints from those entries are newer.
-            return;
-        }
-        self.applied = index;
-        self.note_hints(hints);
-        self.note_expired();
-        self.raft.handle_applied(index.min(self.raft.handed_out_index()));
-        self.release_applied_reads();
-        if self.compacting.is_some_and(|proposed| proposed <= index) {
-            self.compacting = None;
-        }
-        self.follow_space_policy();
-    }
-
-    /// Drops old log entries after the store has become durable up to `index`. Normally dropping lags one
-    /// flush behind, and happens only if the log exceeds the size kept for slow followers. When disk space is
-    /// low, neither delay applies. Entries that live followers still need are retained.
-    fn handle_flushed(&mut self, index: Index) {
-        self.flushed_before = std::mem::replace(&mut self.last_flush, index);
-
-        let is_low = self.is_low_on_disk(self.config.id);
-        if is_low || self.log_bytes() > self.config.log_margin_bytes {
-            let flushed = if is_low { index } else { self.flushed_before };
-            let to = flushed.min(self.raft.applied_index());
-            let archived = self.try_archive(to);
-            let to = archived.or(self.log_release_limit()).map_or(to, |needed| to.min(needed));
-            if self.release_log(to) && archived.is_none() {
-                self.drop_archive();
-            }
-        }
-        self.durable = self.durable.max(index);
-    }
-
-    /// Drops the entries up to a flush once every member has them. The margin is only for members that lag.
-    fn release_replicated_log(&mut self, flush: Index) {
-        let flushed = flush.min(self.durable).min(self.raft.applied_index());
-        if flushed < self.raft.first_index() || self.is_damaged() {
-            return;
-        }
-
-        // A complete log can rebuild a damaged store, so it stays until it outgrows the margin.
-        let is_complete = self.raft.first_index() == Index(1);
-        if is_complete && self.log_bytes() <= self.config.log_margin_bytes {
-            return;
-        }
-
-        let has_entries = |member| self.member_status(member).match_index.is_some_and(|held| held >= flushed);
-        if self.directory.members.iter().all(has_entries) && self.release_log(flushed) {
-            self.drop_archive();
-        }
-    }
-
-    /// Drops the log's entries up to `to` from memory and from the disk. Returns whether there were any.
-    fn release_log(&mut self, to: Index) -> bool {
-        let meta = self.raft.snapshot_meta_at(to).filter(|meta| meta.index >= self.raft.first_index());
-        let Some(meta) = meta else { return false };
-        self.raft.compact(to);
-        self.effects.push(Effect::Log(LogJob::Release(log_start(&meta))));
-        true
-    }
-
-    fn handle_stop(&mut self) {
-        if self.stopping.is_some() {
-            return;
-        }
-        self.status_changed = true;
-        self.stopping =
-            Some(Stopping { deadline_ms: self.now_ms + self.config.handover_ms, handed_over: false });
-        if self.raft.is_leader() {
-            // Ignore a failed leadership transfer: if no member can take over, the shutdown continues at the
-            // handover deadline.
-            let _ = self.raft.transfer_leadership(self.successor());
-        }
-    }
-
-    fn maybe_hand_over(&mut self) {
-        let alone = self.raft.membership().voters.len() <= 1 || self.is_removed();
-        let leads = self.raft.is_leader();
-        let now = self.now_ms;
-        if let Some(stopping) = &mut self.stopping
-            && !stopping.handed_over
-            && (!leads || alone || now >= stopping.deadline_ms)
-        {
-            stopping.handed_over = true;
-            self.effects.push(Effect::HandedOver);
-        }
-    }
-
-    fn route_to_leader(&self) -> LeaderRoute {
-        match self.raft.leader() {
-            _ if self.is_removed() => LeaderRoute::None,
-            Some(leader) if leader == self.config.id => LeaderRoute::Here,
-            Some(leader) if self.is_connected_both_ways(leader) => LeaderRoute::Peer(leader),
-            _ => LeaderRoute::None,
-        }
-    }
-
-    /// Returns whether `peer` can both receive a request and respond. It responds on a connection of its own,
-    /// and drops responses while that is down.
-    fn is_connected_both_ways(&self, peer: NodeId) -> bool {
-        self.connected.contains(&peer) && !self.awaiting_first_message.contains(&peer)
+        // Draining keeps the effect buffer's allocation for the next batch.
+        self.effects.drain(..).collect()
     }
 
     /// Returns the Raft core, for inspection.
@@ -493,7 +377,128 @@ impl<T: Tickets> Engine<T> {
     /// Returns the last time at which the store was known to contain every committed entry, in ms on the
     /// engine's clock.
     pub fn fresh_ms(&self) -> u64 {
-        self.fresh_ms
+        self.freshness.fresh_ms()
+    }
+
+    fn tick(&mut self) {
+        self.ticks += 1;
+
+        // A node that was removed from the cluster must not start an election.
+        if !self.is_removed() {
+            self.raft.tick();
+        }
+        self.confirm_leadership();
+
+        // A leader that has rejected a request gets no retry until the next tick.
+        self.writes.resume();
+        self.reads.resume();
+
+        self.trim_archive();
+        self.maybe_expire();
+        if self.ticks.is_multiple_of(self.config.deadline_ticks) {
+            self.run_periodic_checks();
+        }
+    }
+
+    /// Does the work that is too expensive for every tick. Any message can be lost, and an idle cluster sends
+    /// no other, so this is also where whatever waits for one is retried.
+    fn run_periodic_checks(&mut self) {
+        // Retries and timeouts.
+        self.request_catch_up_index();
+        self.expire_writes();
+        self.expire_reads();
+        self.expire_admins();
+        self.close_expired_connections();
+
+        // Observations of this node and the other members, on which the later steps rely.
+        self.review_health();
+        self.review_integrity();
+        self.broadcast_progress();
+        self.sample_commit_index();
+
+        // Snapshots and repairs.
+        self.forget_snapshots_done();
+        self.advance_repairs();
+        self.maybe_recheck_store();
+        self.advance_log_repair();
+
+        // The leader's own decisions.
+        self.maybe_promote();
+        self.maybe_raise_level();
+        self.maybe_transfer_for_disk_space();
+
+        self.release_replicated_log(self.retention.flushed_before());
+        self.maybe_release_memory();
+
+        // Republish the node's status, because its log indexes and replication lag change constantly.
+        self.status_changed = true;
+    }
+
+    fn handle_applied(&mut self, index: Index, hints: LeaderHints) {
+        // Ignore a late `Applied` event: later entries were already applied without going through the job
+        // queue, and the store's maintenance hints from those entries are newer.
+        if index < self.applied {
+            return;
+        }
+        self.advance_applied(index, hints);
+
+        // After a snapshot or a repair, the store can be ahead of the entries that the core has handed out.
+        self.raft.handle_applied(index.min(self.raft.handed_out_index()));
+
+        self.storage.note_applied(index);
+        self.follow_space_policy();
+    }
+
+    /// Records the store's new state, after it has applied entries or installed a snapshot, and completes
+    /// whatever has waited for that index.
+    fn advance_applied(&mut self, applied: Index, hints: LeaderHints) {
+        if hints.feature_level > self.level() {
+            tracing::info!(node = %self.config.id, level = hints.feature_level, "the cluster's feature level was raised");
+            self.status_changed = true;
+        }
+        self.space_policy.note_history(self.now_ms, &hints.history);
+        self.applied = applied;
+        self.hints = hints;
+
+        self.levels.note_applied(applied);
+        self.expiry.note_applied(applied);
+        self.reads.release_applied(applied, &mut self.effects);
+    }
+
+    /// Offers the current leader's `index` as the one that this node must apply to count as caught up.
+    fn catch_up_with(&mut self, index: Index) {
+        self.status_changed |= self.freshness.catch_up_with(self.raft.term(), index, self.applied);
+    }
+
+    fn handle_stop(&mut self) {
+        if !self.shutdown.begin(self.now_ms + self.config.handover_ms) {
+            return;
+        }
+        self.status_changed = true;
+
+        if self.raft.is_leader() {
+            // Ignore a failed leadership transfer: if no member can take over, the shutdown continues at the
+            // handover deadline.
+            let _ = self.raft.transfer_leadership(self.successor());
+        }
+    }
+
+    /// During a shutdown, tells the driver as soon as there is no leadership transfer to wait for.
+    fn maybe_hand_over(&mut self) {
+        let is_alone = self.raft.membership().voters.len() <= 1 || self.is_removed();
+        let awaits_successor = self.raft.is_leader() && !is_alone;
+        if self.shutdown.end_handover(self.now_ms, awaits_successor) {
+            self.effects.push(Effect::HandedOver);
+        }
+    }
+
+    fn route_to_leader(&self) -> LeaderRoute {
+        match self.raft.leader() {
+            _ if self.is_removed() => LeaderRoute::None,
+            Some(leader) if leader == self.config.id => LeaderRoute::Here,
+            Some(leader) if self.connections.is_connected_both_ways(leader) => LeaderRoute::Peer(leader),
+            _ => LeaderRoute::None,
+        }
     }
 }
 

@@ -1,15 +1,18 @@
-//! The handling of the Raft core's output, a [`Ready`].
+//! The handling of the Raft core's output, a [`Ready`]: turns it into effects, and tells the engine's parts
+//! about new entries and a new role.
 
-use crate::event::{self, Committed, Effect, LogJob, Tickets};
+use crate::event::{ArchiveJob, Committed, Effect, LogJob, Tickets};
 use crate::message::PeerMessage;
 use crate::{Engine, log_start};
-use balsa_raft::message::Body;
+use balsa_raft::message::{Body, Message};
 use balsa_raft::ready::{Persist, PersistToken, Ready};
 use balsa_raft::{Entry, EntryId, EntryKind};
 use balsa_store::command;
 
 impl<T: Tickets> Engine<T> {
+    /// Turns the core's output for a batch of events into effects.
     pub(super) fn carry_out(&mut self, ready: Ready) {
+        // The role and the membership come first, because they determine the peers that messages can reach.
         if let Some(why) = ready.stepped_down {
             tracing::warn!(node = %self.config.id, reason = %why, "this node stops leading");
         }
@@ -19,6 +22,8 @@ impl<T: Tickets> Engine<T> {
         if ready.membership_changed {
             self.membership_changed();
         }
+
+        // A leader's appends are in `send`, so it replicates in parallel with its own write (thesis 10.2.1).
         self.send_all(ready.send);
         if let Some(persist) = ready.persist {
             self.health.persist_began(self.now_ms);
@@ -27,47 +32,71 @@ impl<T: Tickets> Engine<T> {
         if !ready.apply.is_empty() {
             self.apply(ready.apply);
         }
+
         for confirmed in ready.reads_confirmed {
             self.read_confirmed(confirmed);
         }
         for id in ready.reads_dropped {
             self.read_dropped(id);
         }
+
+        // Followers that lack compacted entries get them from the archive, or get a snapshot.
         for (to, first) in ready.entries_wanted {
-            self.effects.push(Effect::Log(LogJob::Archive(event::ArchiveJob::Read(to, first))));
+            self.effects.push(Effect::Log(LogJob::Archive(ArchiveJob::Read(to, first))));
         }
         for to in ready.snapshots_wanted {
             self.begin_snapshot(to);
         }
+
         for anomaly in ready.anomalies {
             self.handle_anomaly(anomaly);
         }
     }
 
+    /// Sends the votes and acknowledgements that have waited for the log writes up to `token`.
+    pub(super) fn handle_persisted(&mut self, token: PersistToken) {
+        while let Some(messages) = self.awaiting_persist.pop_durable(token) {
+            self.send_all(messages);
+        }
+        self.raft.handle_persisted(token);
+        self.health.persist_ended(self.now_ms, !self.awaiting_persist.is_empty());
+        self.archive_backlog();
+    }
+
+    /// Updates the parts after a change of role, term or leader.
     fn role_changed(&mut self) {
         self.status_changed = true;
-        let leader = self.raft.leader().map(|leader| (self.raft.term(), leader));
-        if leader.is_some() && leader != self.last_leader {
-            self.last_leader = leader;
-            self.leader_changes += 1;
+        if let Some(leader) = self.raft.leader() {
+            self.leaders.note_leader(self.raft.term(), leader);
         }
-        self.forget_raising();
-        self.forget_expiry();
-        self.compacting = None;
-        self.redirect_writes();
+
+        // Another leader may overwrite this node's own proposals, so nothing may keep waiting for them.
+        self.levels.forget_raising();
+        self.expiry.forget_proposal();
+        self.storage.forget_compaction();
+
+        // Drop the state that was valid under the previous leader only.
+        self.writes.redirect(self.raft.leader());
         self.drop_archive();
         self.health.leader_changed();
-        self.members.leader_changed(self.raft.is_leader().then_some(self.now_ms));
+        self.members.leader_changed(self.now_ms, self.raft.is_leader());
+
         if self.raft.is_leader() {
             self.clock.start_leading(self.now_ms);
-            self.space_policy.start_leading(self.now_ms, self.leader_hints().held);
+            self.space_policy.start_leading(self.now_ms, self.hints.held);
+            // A new leader's log has every committed entry, but it does not know yet which those are.
             self.catch_up_with(self.raft.last_index());
         } else {
             self.clock.stop_leading();
         }
+
         self.cancel_unneeded_snapshots();
         self.transfers_ended();
-        self.leader_may_be_introduced();
+        // The new leader may be known only by the address that it has reported.
+        if self.addresses.has_introduced() {
+            self.set_peers();
+        }
+
         tracing::info!(
             node = %self.config.id,
             term = %self.raft.term(),
@@ -79,19 +108,19 @@ impl<T: Tickets> Engine<T> {
         );
     }
 
-    fn send_all(&mut self, messages: Vec<balsa_raft::message::Message>) {
+    fn send_all(&mut self, messages: Vec<Message>) {
         if messages.iter().any(|message| matches!(message.body, Body::TimeoutNow { .. })) {
-            self.note_handover();
+            self.admins.note_handover(self.now_ms);
         }
-        let send = |message: balsa_raft::message::Message| Effect::Send {
-            to: message.to,
-            message: PeerMessage::Raft(message),
-        };
+        let send = |message: Message| Effect::Send { to: message.to, message: PeerMessage::Raft(message) };
         self.effects.extend(messages.into_iter().map(send));
     }
 
+    /// Hands a write to the log stage, and holds back the messages that depend on it.
     fn persist(&mut self, persist: Persist) {
         let Persist { token, hard_state, entries, snapshot, then_send } = persist;
+
+        // Cluster time follows the log's timestamps, so it also forgets those of overwritten entries.
         if let Some(first) = entries.first() {
             self.clock.replaced_from(first.index);
         }
@@ -100,33 +129,25 @@ impl<T: Tickets> Engine<T> {
             self.clock.logged(self.now_ms, entry.index, command::stamp_of(&entry.data));
         }
         if let Some(meta) = &snapshot {
-            self.integrity.history.add_snapshot(EntryId { term: meta.term, index: meta.index });
+            self.integrity.note_snapshot(EntryId { term: meta.term, index: meta.index });
         }
+
         let reset = snapshot.as_ref().map(log_start);
         self.effects.push(Effect::Log(LogJob::Persist { token, hard_state, reset, entries }));
-        self.awaiting_persist.push_back((token, then_send));
+        self.awaiting_persist.push(token, then_send);
     }
 
+    /// Hands committed entries to the apply stage, each with the caller that waits for its result.
     fn apply(&mut self, entries: Vec<Entry>) {
         let mut committed = Vec::with_capacity(entries.len());
         for entry in entries {
-            let origin = self.take_origin(&entry);
+            let origin = self.writes.take_origin(self.now_ms, &entry, &mut self.effects);
             self.membership_committed(&entry);
             self.clock.committed(entry.index);
-            self.integrity.history.add_entry(&entry);
-            self.load.add(&entry);
+            self.integrity.note_committed(&entry);
+            self.load.add(entry.size_bytes());
             committed.push(Committed { entry, origin });
         }
         self.effects.push(Effect::Apply(committed));
-    }
-
-    pub(super) fn handle_persisted(&mut self, token: PersistToken) {
-        while self.awaiting_persist.front().is_some_and(|(behind, _)| *behind <= token) {
-            let (_, messages) = self.awaiting_persist.pop_front().unwrap_or_default();
-            self.send_all(messages);
-        }
-        self.raft.handle_persisted(token);
-        self.health.persist_ended(self.now_ms, !self.awaiting_persist.is_empty());
-        self.archive_backlog();
     }
 }

@@ -48,7 +48,7 @@ const LEADER: NodeId = NodeId(2);
 const OTHER: NodeId = NodeId(3);
 const TERM: Term = Term(1);
 
-fn config() -> EngineConfig {
+pub(crate) fn config() -> EngineConfig {
     EngineConfig {
         id: ME,
         cluster: ClusterId(7),

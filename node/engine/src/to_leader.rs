@@ -112,15 +112,17 @@ impl<W> PendingEntries<W> {
     /// `committed`. Call this method until it returns `None`.
     pub(super) fn take_settled(&mut self, committed: &Entry) -> Option<(EntryOutcome, W)> {
         let first = self.0.first_entry().filter(|first| first.key().0 <= committed.index)?;
+
+        // Entries commit in order, so an earlier index can only be pending if a snapshot has skipped it.
         let (index, term) = *first.key();
-        let fate = if index != committed.index {
+        let outcome = if index != committed.index {
             EntryOutcome::Unseen
         } else if term == committed.term {
             EntryOutcome::Committed
         } else {
             EntryOutcome::Overwritten
         };
-        Some((fate, first.remove()))
+        Some((outcome, first.remove()))
     }
 
     /// Removes and returns the callers that are waiting for an entry to commit and match the predicate

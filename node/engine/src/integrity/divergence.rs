@@ -4,106 +4,99 @@
 //! overwrites the other. A node leaves the cluster only if a majority of the voters contradicts it, and
 //! agrees with each other.
 
-use super::Peer;
+use super::{Integrity, names};
 use crate::Engine;
 use crate::event::Tickets;
 use crate::evidence::{NoticeKind, StateReport};
 use crate::message::PeerMessage;
-use balsa_raft::NodeId;
 use balsa_raft::quorum::majority_size;
+use balsa_raft::{NodeId, Raft};
 
-impl Peer {
-    /// Returns whether the peer has committed other entries than this node.
-    pub(super) fn has_forked(&self) -> bool {
-        self.has_other_history || self.contradicted_in.is_some()
+impl Integrity {
+    /// Returns whether a message must be dropped, because its sender has committed other entries than this
+    /// node.
+    pub(crate) fn is_from_fork(&mut self, from: NodeId, message: &PeerMessage) -> bool {
+        match message {
+            PeerMessage::Introduce { .. } => false,
+            PeerMessage::Raft(message) => self.peers.check_fork(from, Some(message.term)),
+            _ => self.peers.check_fork(from, None),
+        }
     }
 
-    fn differs(&self) -> bool {
-        self.has_forked() || self.has_other_digest_at.is_some()
+    /// Returns whether a majority agrees on another history, or on another digest at one index.
+    fn is_outvoted(&self, now_ms: u64, raft: &Raft) -> bool {
+        self.is_history_outvoted(now_ms, raft) || self.is_digest_outvoted(now_ms, raft)
+    }
+
+    fn is_history_outvoted(&self, now_ms: u64, raft: &Raft) -> bool {
+        let recent = self.peers.recent_reports(now_ms);
+        let forked: Vec<_> = recent.filter(|(_, report)| report.history.contradicts(&self.history)).collect();
+
+        // Two histories that extend the same one may still contradict each other, so a group consists of one
+        // history and its prefixes.
+        forked.iter().any(|(_, newest)| {
+            let group = forked.iter().copied().filter(|(_, report)| {
+                report.history.last() <= newest.history.last() && !report.history.contradicts(&newest.history)
+            });
+            is_majority(raft, group)
+        })
+    }
+
+    fn is_digest_outvoted(&self, now_ms: u64, raft: &Raft) -> bool {
+        for (index, own) in self.digests.iter() {
+            let reported =
+                self.peers.recent_reports(now_ms).filter_map(|(_, report)| report.digests.at(index));
+            for other in reported.filter(|digest| *digest != own) {
+                let recent = self.peers.recent_reports(now_ms);
+                if is_majority(raft, recent.filter(|(_, report)| report.digests.at(index) == Some(other))) {
+                    return true;
+                }
+            }
+        }
+        false
     }
 }
 
 impl<T: Tickets> Engine<T> {
-    /// Returns whether a peer's data differs from this node's, so that its snapshot must not replace this
-    /// node's store.
-    pub(crate) fn differs_from(&self, id: NodeId) -> bool {
-        self.integrity.peers.get(&id).is_some_and(Peer::differs)
-    }
-
-    /// Returns whether a message must be dropped, because its sender has committed other entries than this
-    /// node.
-    pub(crate) fn is_from_fork(&mut self, from: NodeId, message: &PeerMessage) -> bool {
-        let Some(peer) = self.integrity.peers.get_mut(&from) else { return false };
-        if let PeerMessage::Raft(message) = message {
-            // The Raft core compares the logs again in each term.
-            peer.contradicted_in.take_if(|term| *term < message.term);
-        }
-        peer.has_forked() && !matches!(message, PeerMessage::Introduce { .. })
-    }
-
     /// Compares this node's history and digests with those of the selected peers, and acts on all known
     /// differences.
     pub(super) fn compare_with_peers(&mut self, is_selected: impl Fn(NodeId) -> bool) {
         if self.is_removed() {
             return;
         }
-        let own = &mut self.integrity;
-        for (_, peer) in own.peers.iter_mut().filter(|(id, _)| is_selected(**id)) {
-            let Some(report) = &peer.report else { continue };
-            peer.has_other_history = own.history.contradicts(&report.history);
-            let Some(index) = own.digests.newest_shared(&report.digests) else { continue };
-            if own.digests.at(index) == report.digests.at(index) {
-                peer.has_other_digest_at.take_if(|differed_at| *differed_at <= index);
-            } else {
-                peer.has_other_digest_at = Some(index);
-            }
-        }
-        let differing = own.peers.iter().filter(|(_, peer)| peer.differs());
-        let differing: Vec<NodeId> = differing.map(|(id, _)| *id).collect();
+
+        let Integrity { peers, history, digests, .. } = &mut self.integrity;
+        peers.compare(history, digests, is_selected);
+        let differing = peers.differing();
         if differing.is_empty() {
             self.set_notice(NoticeKind::Contradiction, None);
             return;
         }
-        let members = self.names(differing);
+
+        let members = names(&self.directory, differing);
         if self.set_notice(NoticeKind::Contradiction, Some(members.clone())) {
             tracing::error!(node = %self.config.id, members, "this node's committed data differs from that of other members");
         }
-        if self.is_outvoted() {
+
+        // A node that leaves sets all of its data aside, so it no longer waits to heal from a loss.
+        if self.integrity.is_outvoted(self.now_ms, &self.raft) {
             self.raft.suspend();
             self.set_notice(NoticeKind::LostData, None);
             self.set_notice(NoticeKind::Diverged, Some(String::new()));
             self.leave_as_diverged();
         }
     }
+}
 
-    /// Returns whether a majority agrees on another history, or on another digest at one index.
-    fn is_outvoted(&self) -> bool {
-        let forked: Vec<_> = self
-            .recent_reports()
-            .filter(|(_, report)| report.history.contradicts(&self.integrity.history))
-            .collect();
-        let by_history = forked.iter().any(|(_, newest)| {
-            self.is_majority(forked.iter().copied().filter(|(_, report)| {
-                report.history.last() <= newest.history.last() && !report.history.contradicts(&newest.history)
-            }))
-        });
-        by_history
-            || self.integrity.digests.iter().any(|(index, own)| {
-                let others = self.recent_reports().filter_map(|(_, report)| report.digests.at(index));
-                others.filter(|digest| *digest != own).any(|digest| {
-                    self.is_majority(
-                        self.recent_reports().filter(|(_, report)| report.digests.at(index) == Some(digest)),
-                    )
-                })
-            })
+/// Returns whether a group is a majority of all nodes that it or this node takes for voters. The two sides of
+/// a fork may have different memberships, and must not both give way.
+fn is_majority<'a>(raft: &Raft, group: impl Iterator<Item = (NodeId, &'a StateReport)>) -> bool {
+    let group: Vec<_> = group.collect();
+    let mut voters = raft.possible_voters();
+    for (_, report) in &group {
+        voters.extend(report.voters.iter().copied().map(NodeId));
     }
 
-    /// Returns whether a group is a majority of all nodes that it or this node takes for voters. The two
-    /// sides of a fork may have different memberships, and must not both give way.
-    fn is_majority<'a>(&self, group: impl Iterator<Item = (NodeId, &'a StateReport)>) -> bool {
-        let group: Vec<_> = group.collect();
-        let mut voters = self.raft.possible_voters();
-        voters.extend(group.iter().flat_map(|(_, report)| &report.voters).copied().map(NodeId));
-        group.iter().filter(|(id, _)| voters.contains(id)).count() >= majority_size(voters.len())
-    }
+    let votes = group.iter().filter(|(id, _)| voters.contains(id)).count();
+    votes >= majority_size(voters.len())
 }

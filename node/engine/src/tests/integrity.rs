@@ -287,7 +287,7 @@ fn a_mark_waits_for_the_log_and_an_idle_node_writes_none() {
     node.engine.handle(node.now_ms, Event::Message { from: LEADER, message });
     node.engine.finish();
     assert_eq!(marks(node.wait(LONG_MS)), []);
-    let token = node.engine.awaiting_persist[0].0;
+    let token = node.engine.awaiting_persist.newest_token();
     assert!(marks(node.give(Event::Persisted(token)))[0].proves_loss(&core(2, Some(ME), &[2])));
 }
 

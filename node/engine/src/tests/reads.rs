@@ -151,7 +151,7 @@ fn installed_snapshot_releases_reads_and_updates_hints() {
     let hints = LeaderHints { feature_level: 2, due_ms: Some(7), ..LeaderHints::default() };
     engine.handle(1, Event::SnapshotInstalled { meta, time_ms: 1, hints });
     assert_eq!(finish(&mut engine).1, [(1, Ok(()))]);
-    assert_eq!((engine.level(), engine.leader_hints().due_ms), (2, Some(7)));
+    assert_eq!((engine.level(), engine.hints.due_ms), (2, Some(7)));
 }
 
 /// A quorum's confirmation of leadership bounds the staleness of local reads only once the store has applied

@@ -1,0 +1,179 @@
+//! Log compaction: releases the entries that the store has flushed, and archives those that a snapshot's
+//! receiver still needs.
+//!
+//! [`Retention`](crate::retention::Retention) decides how much of the log this node no longer needs itself.
+//! The leader also [keeps entries for its live peers](crate::snapshots), in memory or in the
+//! [archive](crate::archive).
+
+use crate::archive::ArchiveFile;
+use crate::event::{ArchiveJob, ArchiveRead, Effect, LogJob, Tickets};
+use crate::retention::LogState;
+use crate::{Engine, log_start};
+use balsa_raft::message::{Body, Message};
+use balsa_raft::{Entry, Index, NodeId};
+
+/// The maximum size of an archive file, which bounds the delay of log writes. A flush that releases more
+/// fills further files after the next log writes.
+const FILE_BYTES_MAX: usize = 48 << 20;
+/// The factor by which the log's files may exceed the log's size limits. Every sync uses a whole disk block,
+/// however small its entries are.
+const LOG_FILES_TO_ENTRIES: u64 = 8;
+
+impl<T: Tickets> Engine<T> {
+    /// Drops old log entries after the store has become durable up to `index`.
+    pub(super) fn handle_flushed(&mut self, index: Index) {
+        self.retention.note_flush(index);
+        let is_low_on_disk = self.storage.is_low(self.config.id);
+        let Some(flushed) = self.retention.releasable_after_flush(self.log_state(), is_low_on_disk) else {
+            return;
+        };
+
+        // Entries that live followers still need leave memory only if they go to the archive.
+        let archived = self.try_archive(flushed);
+        let limit = archived.or(self.log_release_limit());
+        let to = limit.map_or(flushed, |limit| flushed.min(limit));
+
+        // An archive is useless once there is a gap between it and the log.
+        if self.release_log(to) && archived.is_none() {
+            self.drop_archive();
+        }
+    }
+
+    /// Drops the entries up to a flush once every member has them. The margin is only for members that lag.
+    pub(super) fn release_replicated_log(&mut self, flush: Index) {
+        // A repair may have to replay the log.
+        if self.repair.is_damaged() {
+            return;
+        }
+        let Some(flushed) = self.retention.releasable_if_replicated(self.log_state(), flush) else { return };
+
+        let has_entries = |member| self.member_status(member).match_index.is_some_and(|held| held >= flushed);
+        if self.directory.members.iter().all(has_entries) && self.release_log(flushed) {
+            self.drop_archive();
+        }
+    }
+
+    /// Returns the log size that counts against its limits, in bytes: the larger of its entries' size in
+    /// memory and its scaled-down size on disk.
+    pub(super) fn log_bytes(&self) -> usize {
+        let files = self.storage.log_file_bytes() / LOG_FILES_TO_ENTRIES;
+        self.raft.log_bytes().max(usize::try_from(files).unwrap_or(usize::MAX))
+    }
+
+    /// Archives the next file of the entries that the last flush has left in memory. Call this after every
+    /// log write.
+    pub(super) fn archive_backlog(&mut self) {
+        if let Some(up_to) = self.archived.backlog()
+            && let Some(last) = self.try_archive(up_to)
+        {
+            self.release_log(last);
+        }
+    }
+
+    /// Deletes the archive's files that no member needs. Call this on every tick.
+    pub(super) fn trim_archive(&mut self) {
+        if let Some(last) = self.archived.last_index() {
+            let needs_archive =
+                |id: NodeId| self.raft.peer_status(id).is_some_and(|peer| peer.matched < last);
+            if self.other_members().into_iter().any(|id| self.is_alive(id) && needs_archive(id)) {
+                self.archived.note_needed(self.now_ms);
+            }
+            if self.storage.is_low(self.config.id) || self.archived.is_abandoned(self.now_ms) {
+                self.drop_archive();
+            }
+        }
+
+        // One file goes on each tick, so that log writes do not wait for all of them.
+        if let Some(last) = self.archived.pop_released() {
+            self.effects.push(Effect::Log(LogJob::Archive(ArchiveJob::Release(last))));
+        }
+    }
+
+    /// Passes archived entries to the Raft core, which sends them to the peer.
+    pub(super) fn handle_archive_read(&mut self, ArchiveRead { to, prev_term, entries }: ArchiveRead) {
+        let has_failed = entries.is_empty();
+        if has_failed {
+            self.drop_archive();
+        }
+        self.raft.handle_entries_read(to, prev_term, &entries);
+    }
+
+    pub(super) fn drop_archive(&mut self) {
+        self.release_archive(Index(u64::MAX));
+    }
+
+    /// Returns the first index that is in the archive or in the log.
+    pub(super) fn first_retained(&self) -> Index {
+        self.archived.first_index().unwrap_or(self.raft.first_index())
+    }
+
+    pub(super) fn is_archived(&self, index: Index) -> bool {
+        (self.first_retained()..self.raft.first_index()).contains(&index)
+    }
+
+    /// Returns whether a follower drops this append to bound its memory, because the leader's archive can
+    /// deliver entries faster than they are applied. No client waits for entries that are already committed,
+    /// and the leader sends them again.
+    pub(super) fn is_catching_up_too_fast(&self, message: &Message) -> bool {
+        let Body::Append { entries, commit, .. } = &message.body else { return false };
+        let is_committed = entries.last().is_some_and(|last| last.index <= *commit);
+        if !is_committed || self.raft.log_bytes() <= self.config.log_hold_bytes / 2 {
+            return false;
+        }
+
+        // A damaged store applies nothing, and `Repair::must_drop` bounds its log instead.
+        let halfway = self.raft.first_index().prev().0.midpoint(self.raft.commit_index().0);
+        self.raft.applied_index().0 < halfway && !self.repair.is_damaged()
+    }
+
+    fn log_state(&self) -> LogState {
+        LogState {
+            first: self.raft.first_index(),
+            applied: self.raft.applied_index(),
+            exceeds_margin: self.log_bytes() > self.config.log_margin_bytes,
+        }
+    }
+
+    /// Drops the log's entries up to `to` from memory and from the disk. Returns whether there were any.
+    fn release_log(&mut self, to: Index) -> bool {
+        let meta = self.raft.snapshot_meta_at(to).filter(|meta| meta.index >= self.raft.first_index());
+        let Some(meta) = meta else { return false };
+        self.raft.compact(to);
+        self.effects.push(Effect::Log(LogJob::Release(log_start(&meta))));
+        true
+    }
+
+    /// Archives entries up to `up_to` that peers still need. Returns the last archived index, or `None` if
+    /// they have to stay in memory.
+    fn try_archive(&mut self, up_to: Index) -> Option<Index> {
+        self.archived.clear_backlog();
+        let held = self.held_by_live_peers().filter(|_| self.has_snapshot_receiver())?;
+        self.release_archive(held);
+
+        // Fill one file, from the first entry in memory that some live peer lacks.
+        let first = held.next().max(self.raft.first_index());
+        let mut entries = self.raft.entries_from(first, FILE_BYTES_MAX);
+        entries.retain(|entry| entry.index <= up_to);
+        let prev_term = self.raft.term_at(first.prev())?;
+        let last = entries.last()?.index;
+        let bytes = entries.iter().map(Entry::size_bytes).sum::<usize>() as u64;
+
+        let free_bytes = self.storage.free_bytes(self.config.id).unwrap_or(u64::MAX);
+        let spare_bytes = free_bytes.saturating_sub(self.config.disk_headroom_bytes);
+        let fits = self.archived.has_space_for(bytes, self.config.log_archive_bytes, spare_bytes);
+        if !fits || self.storage.is_low(self.config.id) {
+            return None;
+        }
+
+        self.archived.add(self.now_ms, ArchiveFile { first, last, bytes }, up_to);
+        self.effects.push(Effect::Log(LogJob::Archive(ArchiveJob::Add { prev_term, entries })));
+        self.raft.set_archived(self.archived.indexes());
+        Some(last)
+    }
+
+    /// Releases the archive's files that have no entry after `last`.
+    fn release_archive(&mut self, last: Index) {
+        self.archived.release(last);
+        self.raft.set_archived(self.archived.indexes());
+    }
+}
