@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 /// The limit on the confirmed addresses that are remembered.
 const CONFIRMED_MAX: usize = 64;
 
+/// The recorded addresses that this node may or may not dial.
 #[derive(Debug)]
 pub(super) struct AddressFilter {
     /// Becomes [`StartKind::Ordinary`] once this node's address has committed.
@@ -53,9 +54,11 @@ impl AddressFilter {
 
     /// Follows a committed membership. Returns whether that has changed the filter.
     pub(super) fn note_committed(&mut self, config: &EngineConfig, directory: &Directory) -> bool {
+        // A membership without this node's current address may still be that of the original.
         if directory.get(config.id).is_none_or(|own| own.peer_address != config.peer_address) {
             return false;
         }
+
         let kind = std::mem::take(&mut self.kind);
         let confirmed = std::mem::take(&mut self.confirmed);
         let recorded = BTreeSet::from_iter(directory.members.iter().map(|member| &member.peer_address));
@@ -72,6 +75,7 @@ impl AddressFilter {
             self.former.extend(recorded.iter().copied().filter(|address| !is_known(address)).cloned());
         }
 
+        // A former address expires once the membership no longer has it.
         let count = self.former.len();
         self.former.retain(|address| recorded.contains(address));
         kind != StartKind::Ordinary || self.former.len() < count

@@ -112,8 +112,11 @@ impl<T: Tickets> ApplyQueue<T> {
     /// Returns the next job that can run. While both of the store's overlays (memtables) are full, applying
     /// entries waits for a flush to finish, and so do the non-urgent jobs queued behind those entries.
     pub fn next(&mut self, store: &Store) -> Option<ApplyJob<T>> {
-        let waits = matches!(self.others.front(), Some(ApplyJob::Apply(_))) && store.must_wait();
-        self.urgent.pop_front().or_else(|| if waits { None } else { self.others.pop_front() })
+        if let Some(job) = self.urgent.pop_front() {
+            return Some(job);
+        }
+        let must_wait = matches!(self.others.front(), Some(ApplyJob::Apply(_))) && store.must_wait();
+        if must_wait { None } else { self.others.pop_front() }
     }
 }
 
@@ -196,11 +199,6 @@ pub struct StoreWriter {
 }
 
 impl StoreWriter {
-    /// See [`Store::take_retired`].
-    pub fn take_retired(&mut self) -> Option<impl Send + use<>> {
-        self.stage.store_mut().take_retired()
-    }
-
     /// Creates the store's writer, which takes ownership of the apply stage.
     pub fn new(stage: ApplyStage) -> StoreWriter {
         StoreWriter {
@@ -219,6 +217,11 @@ impl StoreWriter {
     /// Returns the store.
     pub fn store(&self) -> &Store {
         self.stage.store()
+    }
+
+    /// See [`Store::take_retired`].
+    pub fn take_retired(&mut self) -> Option<impl Send + use<>> {
+        self.stage.store_mut().take_retired()
     }
 
     /// Returns whether a snapshot is being received.
@@ -249,7 +252,7 @@ impl StoreWriter {
             return Ok(None);
         }
         let applied = self.stage.apply_in_memory(committed)?;
-        Ok(Some(self.applied(applied)))
+        Ok(Some(self.outcome_of(applied)))
     }
 
     /// Executes a job. The callback `begin_snapshot` must open a snapshot for the peer, or reuse the one
@@ -259,37 +262,19 @@ impl StoreWriter {
         job: ApplyJob<T>,
         begin_snapshot: impl FnOnce(&Store, NodeId) -> Index,
     ) -> Result<Outcome<T>, JobError> {
+        // The engine must learn of damage before any result of this job, so the job runs again afterwards.
         if let Some(event) = self.report_damage() {
             return Ok(Outcome { event: Some(event), next: Some(job), ..Outcome::default() });
         }
+
         match job {
-            ApplyJob::Apply(committed) => {
-                let applied = self.stage.apply(committed)?;
-                if let Some(index) = applied.index {
-                    self.incoming.handle_applied(index);
-                }
-                Ok(self.applied(applied))
-            }
-            ApplyJob::Flushed(index) => {
-                self.stage.store_mut().handle_flushed(index).map_err(JobError::Flushed)?;
-                Ok(Outcome {
-                    event: Some(Event::Flushed(Index(index))),
-                    next: Some(ApplyJob::Sweep),
-                    ..self.flushing()
-                })
-            }
-            ApplyJob::Sweep => {
-                let store = self.stage.store_mut();
-                let (index, hints) = (Index(store.applied_index()), store.leader_hints());
-                let event = store.damage().is_none().then_some(Event::Applied { index, hints });
-                Ok(Outcome { flush: store.rotate_to_sweep(), event, ..Outcome::default() })
-            }
+            ApplyJob::Apply(committed) => self.apply(committed),
+            ApplyJob::Flushed(index) => self.finish_flush(index),
+            ApplyJob::Sweep => Ok(self.sweep()),
             ApplyJob::RenewView => {
                 self.stage.store_mut().renew_view();
-                Ok(Outcome {
-                    event: Some(Event::Digests(self.stage.digests().clone())),
-                    ..Outcome::default()
-                })
+                let event = Event::Digests(self.stage.digests().clone());
+                Ok(Outcome { event: Some(event), ..Outcome::default() })
             }
             ApplyJob::FlushAll => {
                 Ok(Outcome { flush: self.stage.store_mut().force_rotate(), ..Outcome::default() })
@@ -303,71 +288,51 @@ impl StoreWriter {
                 let index = begin_snapshot(self.store(), to);
                 Ok(Outcome { event: Some(Event::SnapshotBegun { to, index }), ..Outcome::default() })
             }
-            ApplyJob::ReceiveSnapshot { from, offer: Offer { id, .. } }
-            | ApplyJob::SnapshotChunk { from, id, .. }
-                if !self.stage.has_room() =>
-            {
-                let why = "the disk is too full".into();
-                Ok(if self.is_receiving() {
-                    self.reject_for_space(from, id, why)
-                } else {
-                    self.reject(from, id, why)
-                })
-            }
-            ApplyJob::ReceiveSnapshot { from, offer }
-                if !self.is_receiving() && self.space_backoff.skips_offer(self.stage.free_bytes()) =>
-            {
-                Ok(self.reject(from, offer.id, "the last snapshot did not fit on the disk".into()))
-            }
-            ApplyJob::ReceiveSnapshot { from, offer } => {
-                let id = offer.id;
-                match self.incoming.begin(self.stage.store(), from, offer) {
-                    Ok(response) => Ok(Outcome { receipt: Some((from, response)), ..Outcome::default() }),
-                    Err(error) if error.is_disk_full() => Ok(self.reject(from, id, error.to_string())),
-                    Err(error) => Err(JobError::Receive(error)),
-                }
-            }
+            ApplyJob::ReceiveSnapshot { from, offer } => self.receive_offer(from, offer),
             ApplyJob::SnapshotChunk { from, id, sequence, data } => {
-                let taken_bytes = data.len();
-                Ok(match self.incoming.take(from, id, sequence, &data) {
-                    ChunkOutcome::Added => Outcome { taken_bytes, ..Outcome::default() },
-                    ChunkOutcome::Ignored => Outcome::default(),
-                    ChunkOutcome::Rejected(response, why) => {
-                        Outcome { receipt: Some((from, response)), rejected: Some(why), ..Outcome::default() }
-                    }
-                    ChunkOutcome::DiskFull(why) => self.reject_for_space(from, id, why),
-                    ChunkOutcome::Complete(staged, meta) => {
-                        self.space_backoff = SpaceBackoff::default();
-                        let next = Some(ApplyJob::Install { from, id, staged, meta });
-                        Outcome { taken_bytes, next, ..Outcome::default() }
-                    }
-                })
+                Ok(self.receive_chunk(from, id, sequence, data))
             }
-            ApplyJob::Install { from, id, staged, meta } => {
-                let receipt = Some((from, Response::Installed { id }));
-                if !self.stage.install(&meta, staged)? {
-                    return Ok(Outcome { receipt, ..Outcome::default() });
-                }
-                let was_damaged = std::mem::take(&mut self.is_damage_reported);
-                let (time_ms, hints) = (self.store().time_ms(), self.store().leader_hints());
-                Ok(Outcome {
-                    next: was_damaged.then(|| ApplyJob::Apply(self.stage.take_deferred())),
-                    published: Some(Published::Snapshot),
-                    event: Some(Event::SnapshotInstalled { meta, time_ms, hints }),
-                    receipt,
-                    ..self.flushing()
-                })
-            }
+            ApplyJob::Install { from, id, staged, meta } => self.install(from, id, staged, meta),
         }
     }
 
+    fn apply<T: Tickets>(&mut self, committed: VecDeque<Committed<T>>) -> Result<Outcome<T>, JobError> {
+        let applied = self.stage.apply(committed)?;
+        if let Some(index) = applied.index {
+            self.incoming.handle_applied(index);
+        }
+        Ok(self.outcome_of(applied))
+    }
+
+    fn finish_flush<T: Tickets>(&mut self, index: u64) -> Result<Outcome<T>, JobError> {
+        self.stage.store_mut().handle_flushed(index).map_err(JobError::Flushed)?;
+        Ok(Outcome {
+            event: Some(Event::Flushed(Index(index))),
+            next: Some(ApplyJob::Sweep),
+            ..self.flush_if_due()
+        })
+    }
+
+    fn sweep<T: Tickets>(&mut self) -> Outcome<T> {
+        let store = self.stage.store_mut();
+        let index = Index(store.applied_index());
+        let hints = store.leader_hints();
+
+        // A damaged store may hold half of an entry, so its state is not reported.
+        let event = store.damage().is_none().then_some(Event::Applied { index, hints });
+        Outcome { flush: store.rotate_to_sweep(), event, ..Outcome::default() }
+    }
+
     fn recheck<T: Tickets>(&mut self, replay: &Replay) -> Result<Outcome<T>, JobError> {
-        if self.store().damage().is_none()
-            || self.incoming.keep_if_advancing()
-            || !self.stage.recheck(replay)?
-        {
+        // A snapshot that is arriving will replace the store anyway.
+        if self.store().damage().is_none() || self.incoming.keep_if_advancing() {
             return Ok(Outcome::default());
         }
+        let has_resumed = self.stage.recheck(replay)?;
+        if !has_resumed {
+            return Ok(Outcome::default());
+        }
+
         self.is_damage_reported = false;
         let store = self.store();
         let event = Event::StoreResumed {
@@ -375,6 +340,8 @@ impl StoreWriter {
             durable: Index(store.durable_index()),
             time_ms: store.time_ms(),
         };
+
+        // The entries that were committed during the damage precede all queued ones.
         Ok(Outcome {
             published: Some(Published::Resumed),
             event: Some(event),
@@ -383,19 +350,91 @@ impl StoreWriter {
         })
     }
 
-    fn applied<T: Tickets>(&mut self, applied: Applied<T>) -> Outcome<T> {
+    fn receive_offer<T: Tickets>(&mut self, from: NodeId, offer: Offer) -> Result<Outcome<T>, JobError> {
+        let id = offer.id;
+        if !self.stage.has_room() {
+            return Ok(self.reject_below_headroom(from, id));
+        }
+        if !self.is_receiving() && self.space_backoff.skips_offer(self.stage.free_bytes()) {
+            return Ok(self.reject(from, id, "the last snapshot did not fit on the disk".into()));
+        }
+
+        match self.incoming.begin(self.stage.store(), from, offer) {
+            Ok(response) => Ok(Outcome { receipt: Some((from, response)), ..Outcome::default() }),
+            Err(error) if error.is_disk_full() => Ok(self.reject(from, id, error.to_string())),
+            Err(error) => Err(JobError::Receive(error)),
+        }
+    }
+
+    fn receive_chunk<T: Tickets>(&mut self, from: NodeId, id: u64, sequence: u32, data: Bytes) -> Outcome<T> {
+        if !self.stage.has_room() {
+            return self.reject_below_headroom(from, id);
+        }
+
+        let taken_bytes = data.len();
+        match self.incoming.take(from, id, sequence, &data) {
+            ChunkOutcome::Added => Outcome { taken_bytes, ..Outcome::default() },
+            ChunkOutcome::Ignored => Outcome::default(),
+            ChunkOutcome::Rejected(response, why) => {
+                Outcome { receipt: Some((from, response)), rejected: Some(why), ..Outcome::default() }
+            }
+            ChunkOutcome::DiskFull(why) => self.reject_for_space(from, id, why),
+            ChunkOutcome::Complete(staged, meta) => {
+                self.space_backoff = SpaceBackoff::default();
+                let next = Some(ApplyJob::Install { from, id, staged, meta });
+                Outcome { taken_bytes, next, ..Outcome::default() }
+            }
+        }
+    }
+
+    fn install<T: Tickets>(
+        &mut self,
+        from: NodeId,
+        id: u64,
+        staged: StagedSnapshot,
+        meta: SnapshotMeta,
+    ) -> Result<Outcome<T>, JobError> {
+        // The transfer also counts as complete if the store already has a later state.
+        let receipt = Some((from, Response::Installed { id }));
+        if !self.stage.install(&meta, staged)? {
+            return Ok(Outcome { receipt, ..Outcome::default() });
+        }
+
+        // A snapshot repairs a damaged store, whose deferred entries may reach beyond it.
+        let was_damaged = std::mem::take(&mut self.is_damage_reported);
+        let time_ms = self.store().time_ms();
+        let hints = self.store().leader_hints();
+        Ok(Outcome {
+            next: was_damaged.then(|| ApplyJob::Apply(self.stage.take_deferred())),
+            published: Some(Published::Snapshot),
+            event: Some(Event::SnapshotInstalled { meta, time_ms, hints }),
+            receipt,
+            ..self.flush_if_due()
+        })
+    }
+
+    /// Converts the result of applying entries, which has no index if the store is damaged.
+    fn outcome_of<T: Tickets>(&mut self, applied: Applied<T>) -> Outcome<T> {
         let Applied { responses, messages, index, moved_places } = applied;
         let Some(index) = index else {
             return Outcome { responses, messages, event: self.report_damage(), ..Outcome::default() };
         };
+
         let hints = self.store().leader_hints();
         Outcome {
             published: Some(Published::Entries(moved_places)),
             responses,
             messages,
             event: Some(Event::Applied { index, hints }),
-            ..self.flushing()
+            ..self.flush_if_due()
         }
+    }
+
+    /// Rejects an offer or a chunk because the disk has only its headroom left. The next attempt is delayed
+    /// only if a transfer was under way, and so may have caused that.
+    fn reject_below_headroom<T: Tickets>(&mut self, from: NodeId, id: u64) -> Outcome<T> {
+        let why = "the disk is too full".to_owned();
+        if self.is_receiving() { self.reject_for_space(from, id, why) } else { self.reject(from, id, why) }
     }
 
     fn reject<T: Tickets>(&mut self, from: NodeId, id: u64, why: String) -> Outcome<T> {
@@ -405,13 +444,14 @@ impl StoreWriter {
 
     /// Rejects a snapshot that has filled the disk, and delays the next attempt.
     fn reject_for_space<T: Tickets>(&mut self, from: NodeId, id: u64, why: String) -> Outcome<T> {
+        // Rejecting deletes the staged data, so the free space is measured afterwards.
         let outcome = self.reject(from, id, why);
         self.space_backoff.begin(self.stage.free_bytes());
         outcome
     }
 
     /// Starts a flush of the store's memtable to disk, if one is due.
-    fn flushing<T: Tickets>(&mut self) -> Outcome<T> {
+    fn flush_if_due<T: Tickets>(&mut self) -> Outcome<T> {
         Outcome { flush: self.stage.store_mut().maybe_rotate(), ..Outcome::default() }
     }
 }

@@ -37,7 +37,7 @@ pub const DIGEST_INTERVALS: [u64; 4] = [1 << 8, 1 << 16, 1 << 20, 1 << 24];
 pub struct ApplyStage {
     store: Store,
     digests: Digests,
-    folder: DiskDir,
+    dir: DiskDir,
     headroom_bytes: u64,
     /// Committed entries that wait for the repair of the store. The Raft core limits the size of unapplied
     /// entries.
@@ -80,6 +80,18 @@ pub struct Applied<T: Tickets> {
 }
 
 impl<T: Tickets> Applied<T> {
+    /// Addresses the reply to an applied `command` to the caller that waits for it.
+    fn succeed(&mut self, origin: Origin<T>, command: &[u8], reply: Reply) {
+        match origin {
+            Origin::Local(ticket) => self.responses.push((ticket, Ok(reply))),
+            Origin::Retried(ticket) => self.responses.push((ticket, response_to_retry(command, reply))),
+            Origin::Peer { node, id } => {
+                self.messages
+                    .push((node, PeerMessage::ForwardReply { id, result: ForwardResult::Applied(reply) }));
+            }
+        }
+    }
+
     /// Tells the caller of a committed write that its result is unknown.
     fn fail(&mut self, origin: Option<Origin<T>>, why: &'static str) {
         match origin {
@@ -95,12 +107,12 @@ impl<T: Tickets> Applied<T> {
 }
 
 impl ApplyStage {
-    /// Creates the apply stage for an open store in the data directory `folder`. Snapshots are received only
+    /// Creates the apply stage for an open store in the data directory `dir`. Snapshots are received only
     /// while the disk has more than `headroom_bytes` free, so that they cannot use up the space that the log
     /// and flushes need.
-    pub fn new(store: Store, folder: DiskDir, headroom_bytes: u64) -> ApplyStage {
+    pub fn new(store: Store, dir: DiskDir, headroom_bytes: u64) -> ApplyStage {
         let digests = current_digest(&store);
-        ApplyStage { store, digests, folder, headroom_bytes, deferred: Vec::new() }
+        ApplyStage { store, digests, dir, headroom_bytes, deferred: Vec::new() }
     }
 
     /// Returns whether the disk has enough free space to receive more snapshot data.
@@ -110,7 +122,7 @@ impl ApplyStage {
 
     /// Returns the free space on the disk in bytes, or 0 if it is unknown.
     pub fn free_bytes(&self) -> u64 {
-        self.folder.disk.free_bytes(&self.folder.path).unwrap_or(0)
+        self.dir.disk.free_bytes(&self.dir.path).unwrap_or(0)
     }
 
     /// Returns the recent state digests, which members compare and export as metrics. They begin with the
@@ -153,6 +165,7 @@ impl ApplyStage {
     ) -> Result<Applied<T>, ApplyError> {
         let mut applied =
             Applied { responses: Vec::new(), messages: Vec::new(), index: None, moved_places: Vec::new() };
+
         while self.store.damage().is_none()
             && let Some(Committed { entry, origin }) = committed.pop_front()
         {
@@ -162,11 +175,16 @@ impl ApplyStage {
                 applied.fail(origin, "a snapshot was installed in place of the write's entry");
                 continue;
             }
+
+            // The store skips no index, so no-op and membership entries advance it too.
             if entry.kind != EntryKind::Command {
                 self.store.apply_empty(entry.index.0);
                 self.note_digest(entry.index);
                 continue;
             }
+
+            // An entry that needs the disk, or has hit a damaged file, gets no reply and goes back to the
+            // queue.
             let result = match reach {
                 Reach::Disk => self.store.apply(entry.index.0, &entry.data).map(Some),
                 Reach::Memory => self.store.apply_in_memory(entry.index.0, &entry.data),
@@ -179,21 +197,13 @@ impl ApplyStage {
                 committed.push_front(Committed { entry, origin });
                 break;
             };
+
             self.note_digest(entry.index);
-            match origin {
-                Some(Origin::Local(ticket)) => applied.responses.push((ticket, Ok(reply))),
-                Some(Origin::Retried(ticket)) => {
-                    applied.responses.push((ticket, response_to_retry(&entry.data, reply)))
-                }
-                Some(Origin::Peer { node, id }) => {
-                    applied.messages.push((
-                        node,
-                        PeerMessage::ForwardReply { id, result: ForwardResult::Applied(reply) },
-                    ));
-                }
-                None => {}
+            if let Some(origin) = origin {
+                applied.succeed(origin, &entry.data, reply);
             }
         }
+
         if self.store.damage().is_some() {
             // The state may include half of an entry, so it is not published.
             for Committed { entry, origin } in committed.drain(..) {
@@ -202,6 +212,8 @@ impl ApplyStage {
             }
             return Ok(applied);
         }
+
+        // The responses leave after this, so a caller that has one can read its write on this node.
         self.store.publish();
         applied.index = Some(Index(self.store.applied_index()));
         applied.moved_places = self.store.take_changed_lock_requests();
@@ -211,16 +223,22 @@ impl ApplyStage {
     /// Repairs the damaged store by reloading it, or else by rebuilding it if `replay` allows that. Returns
     /// whether the store has resumed. After an error the node must stop.
     pub fn recheck(&mut self, replay: &Replay) -> Result<bool, ApplyError> {
+        // A running flush may still change the files, and a replay that ends early would move the state back.
         let applied = Index(self.store.applied_index());
         if self.store.damage().is_none() || self.store.has_pending_flush() || applied > replay.last() {
             return Ok(false);
         }
+
         let repaired = match self.reload(replay) {
             Err(ApplyError::Store { .. }) if replay.may_rebuild => self.rebuild(replay),
             reloaded => reloaded,
         };
         match repaired {
-            Ok(store) => Ok(store.map(|store| self.store.resume_from(store)).is_some()),
+            Ok(Some(store)) => {
+                self.store.resume_from(store);
+                Ok(true)
+            }
+            Ok(None) => Ok(false),
             Err(ApplyError::Store { source, .. }) => {
                 tracing::debug!(error = %source, "the store is still damaged");
                 Ok(false)
@@ -233,12 +251,14 @@ impl ApplyStage {
     fn reload(&self, replay: &Replay) -> Result<Option<Store>, ApplyError> {
         let index = self.store.applied_index();
         let mut store = self.store.reload().map_err(|source| ApplyError::Store { index, source })?;
+
         // The index of a store that could not be loaded at startup is new to the engine. It may not be
         // committed yet as far as this node knows, or come from a snapshot whose log reset a crash has
         // prevented.
         if !(replay.after..=replay.last()).contains(&Index(store.applied_index())) {
             return Ok(None);
         }
+
         for entry in replay.entries.iter().take_while(|entry| entry.index.0 <= index) {
             replay_entry(&mut store, entry)?;
         }
@@ -248,11 +268,13 @@ impl ApplyStage {
     /// Replays the complete log into a copy in memory, and replaces the damaged rows with that copy.
     fn rebuild(&self, replay: &Replay) -> Result<Option<Store>, ApplyError> {
         let failed = |source| ApplyError::Store { index: replay.last().0, source };
+
         // Small values are stored twice: with their keys and in history.
         let needed_bytes = 2 * replay.entries.iter().map(Entry::size_bytes).sum::<usize>() as u64;
         if replay.entries.is_empty() || self.free_bytes() <= self.headroom_bytes + needed_bytes {
             return Ok(None);
         }
+
         let mut copy = self.store.empty_copy().map_err(failed)?;
         for entry in &replay.entries {
             replay_entry(&mut copy, entry)?;
@@ -260,6 +282,7 @@ impl ApplyStage {
                 job.run().and_then(|index| copy.handle_flushed(index)).map_err(failed)?;
             }
         }
+
         let rebuilt = self.store.rebuild_from(copy).map_err(failed)?;
         tracing::info!(index = rebuilt.applied_index(), "the store was rebuilt from the log");
         Ok(Some(rebuilt))
@@ -287,17 +310,19 @@ impl ApplyStage {
         if meta.index.0 <= self.store.applied_index() {
             return Ok(false);
         }
-        if let Some(last) = newest_installed(&self.folder, Index(self.store.applied_index()))? {
+
+        if let Some(last) = newest_installed(&self.dir, Index(self.store.applied_index()))? {
             self.record(PREVIOUS, &last)?;
         }
         self.record(INSTALLING, meta)?;
         self.store.install_snapshot(staged)?;
+
         self.digests = current_digest(&self.store);
         Ok(true)
     }
 
     fn record(&self, name: &'static str, snapshot: &SnapshotMeta) -> Result<(), InstallError> {
-        durable_file::write(&self.folder, name, &encode_meta(snapshot))
+        durable_file::write(&self.dir, name, &encode_meta(snapshot))
             .map_err(|error| InstallError::Io(name, error))
     }
 }
@@ -324,15 +349,18 @@ pub fn replay_entry(store: &mut Store, entry: &Entry) -> Result<(), ApplyError> 
 /// Returns the metadata of the newest recorded snapshot that was really installed, given the store's
 /// `applied` index.
 pub(super) fn newest_installed(
-    folder: &DiskDir,
+    dir: &DiskDir,
     applied: Index,
 ) -> Result<Option<SnapshotMeta>, InstallingError> {
     let mut newest: Option<SnapshotMeta> = None;
     for name in INSTALLATION_RECORDS {
-        let read = durable_file::read(folder, name).map_err(|error| InstallingError::Io(name, error))?;
+        let read = durable_file::read(dir, name).map_err(|error| InstallingError::Io(name, error))?;
         let Some(bytes) = read else { continue };
         let snapshot = decode_meta(&bytes.into()).map_err(|error| InstallingError::Damaged(name, error))?;
-        if snapshot.index <= applied && newest.as_ref().is_none_or(|newest| newest.index < snapshot.index) {
+
+        // A record is written first, so one that is ahead of the store belongs to a failed installation.
+        let is_installed = snapshot.index <= applied;
+        if is_installed && newest.as_ref().is_none_or(|newest| newest.index < snapshot.index) {
             newest = Some(snapshot);
         }
     }
@@ -341,11 +369,11 @@ pub(super) fn newest_installed(
 
 /// Deletes the records of snapshot installations that cannot be decoded, and returns their names. A record is
 /// needed only until the log has been reset, but a damaged one would stop every start.
-pub fn remove_damaged_records(folder: &DiskDir) -> io::Result<Vec<&'static str>> {
+pub fn remove_damaged_records(dir: &DiskDir) -> io::Result<Vec<&'static str>> {
     let mut removed = Vec::new();
     for name in INSTALLATION_RECORDS {
-        if durable_file::read(folder, name)?.is_some_and(|bytes| decode_meta(&bytes.into()).is_err()) {
-            folder.disk.remove(&folder.path.join(name))?;
+        if durable_file::read(dir, name)?.is_some_and(|bytes| decode_meta(&bytes.into()).is_err()) {
+            dir.disk.remove(&dir.path.join(name))?;
             removed.push(name);
         }
     }

@@ -26,7 +26,8 @@ pub const DATA_LOSS_ADVICE: &str = ". If a majority of the other members is heal
                            another directory. Never put back an older copy of the data directory: it lacks writes that this \
     node has acknowledged since";
 
-fn what_to_do(error: &OpenError) -> &'static str {
+/// Returns advice only for a damaged log. Other errors do not show that data is lost.
+fn log_advice(error: &OpenError) -> &'static str {
     if matches!(error, OpenError::Damaged { .. }) { DATA_LOSS_ADVICE } else { "" }
 }
 
@@ -43,7 +44,7 @@ fn store_advice(error: &StoreError) -> &'static str {
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
     /// The log could not be opened.
-    #[error("the log cannot be opened: {}{}", .0, what_to_do(.0))]
+    #[error("the log cannot be opened: {}{}", .0, log_advice(.0))]
     Log(#[from] OpenError),
     /// The log could not be written.
     #[error("the log cannot be written: {0}")]
@@ -136,7 +137,7 @@ pub struct Booted {
 /// first membership entry ([`Raft::bootstrap_entry`]). Any other node starts with an empty log, and learns
 /// the membership from the leader.
 pub fn create(
-    folder: &DiskDir,
+    dir: &DiskDir,
     config: LogConfig,
     identity: LogIdentity,
     entries: Vec<Entry>,
@@ -144,39 +145,36 @@ pub fn create(
     let blank =
         SnapshotMeta { index: Index::ZERO, term: Term(0), membership: Arc::new(Membership::default()) };
     let term = entries.first().map_or(Term(0), |entry| entry.term);
-    Log::create(
-        log_folder(folder),
-        config,
-        identity,
-        log_start(&blank),
-        HardState { term, vote: None },
-        &entries,
-    )?;
+    let hard_state = HardState { term, vote: None };
+    Log::create(log_folder(dir), config, identity, log_start(&blank), hard_state, &entries)?;
     Ok(())
 }
 
 /// Creates an empty log that continues after `start`, for a store that already holds the state at that index.
 pub fn create_after(
-    folder: &DiskDir,
+    dir: &DiskDir,
     config: LogConfig,
     identity: LogIdentity,
     start: &SnapshotMeta,
 ) -> Result<(), BootError> {
     let hard_state = HardState { term: start.term, vote: None };
-    Log::create(log_folder(folder), config, identity, log_start(start), hard_state, &[])?;
+    Log::create(log_folder(dir), config, identity, log_start(start), hard_state, &[])?;
     Ok(())
 }
 
 /// Recovers a node from a data directory that [`create`] initialized.
-pub fn open(folder: &DiskDir, state: Arc<dyn RowStore>, config: &BootConfig) -> Result<Booted, BootError> {
+pub fn open(dir: &DiskDir, state: Arc<dyn RowStore>, config: &BootConfig) -> Result<Booted, BootError> {
     // This comes first, because it frees disk space.
-    let archive = balsa_log::Archive::new(log_folder(folder));
-    let (mut log, mut recovered) = Log::open(log_folder(folder), config.log.clone(), identity(config))?;
+    let archive = balsa_log::Archive::new(log_folder(dir));
+    let (mut log, mut recovered) = Log::open(log_folder(dir), config.log.clone(), identity(config))?;
     let store = Store::open_for_repair(state, config.store.clone())?;
+
     // A store that could not be loaded needs a snapshot from which the log continues.
     let is_unloaded = store.damage().is_some() && store.applied_index() == 0;
     let applied = if is_unloaded { recovered.start.index } else { Index(store.applied_index()) };
-    if reset_log_to_installed_snapshot(folder, applied, &mut recovered)? {
+
+    // Complete an interrupted snapshot installation, on disk too.
+    if reset_log_to_installed_snapshot(dir, applied, &mut recovered)? {
         log.append(&balsa_log::LogWrite {
             hard_state: Some(recovered.hard_state),
             entries: &[],
@@ -187,40 +185,39 @@ pub fn open(folder: &DiskDir, state: Arc<dyn RowStore>, config: &BootConfig) -> 
     let Recovered { hard_state, start, entries, torn_tail_bytes } = recovered;
     let snapshot = to_meta(&start)?;
     let last = entries.last().map_or(snapshot.index, |entry| entry.index);
-    let (mark_file, mark) = MarkFile::open(folder, identity(config));
+    let (mark_file, mark) = MarkFile::open(dir, identity(config));
+
     // If the mark's history covers the store, the lost entries can safely come from a leader again. The store
     // then skips them.
     if applied > last && mark.as_ref().is_none_or(|mark| mark.history.last().index < applied) {
         return Err(BootError::LogMissing { store: applied, log: last });
     }
-    let mut clock = ClusterClock::new(applied, store.time_ms());
-    for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Command) {
-        clock.logged(0, entry.index, command::stamp_of(&entry.data));
-    }
+    let clock = recover_clock(applied, &store, &entries);
+
     // The seed differs for every process, and so tells apart two leaders that got the same term from restored
     // disks.
     let term_stamp = config.raft.seed.to_le_bytes().to_vec().into();
     let raft_config = balsa_raft::Config { term_stamp, ..config.raft.clone() };
+
     // After a loss, the log may end in entries that a leader has replaced, so the store does not show that
     // they are committed.
-    let lacks_marked = |mark: &Mark| {
-        let committed = mark.history.last();
-        committed.index > snapshot.index
-            && !entries.iter().any(|entry| (entry.index, entry.term) == (committed.index, committed.term))
-    };
-    let store_ahead = mark.as_ref().is_some_and(lacks_marked).then_some(applied);
-    let applied = if store_ahead.is_some() { snapshot.index } else { applied };
+    let has_lost_entries =
+        mark.as_ref().is_some_and(|mark| lacks_marked_entry(mark, snapshot.index, &entries));
+    let store_ahead = has_lost_entries.then_some(applied);
+    let applied = if has_lost_entries { snapshot.index } else { applied };
     let raft = Raft::new(raft_config, Restored { hard_state, snapshot, entries, applied })?;
-    // A recorded loss was reported by another member, for which the engine waits.
-    if raft.membership().all_voters().eq([raft.id()])
-        && mark.as_ref().is_some_and(|mark| !mark.has_lost_data && mark.proves_loss(&raft))
-    {
+
+    // A sole voter has no peer to get lost entries from. But a recorded loss was reported by another member,
+    // for which the engine waits.
+    let is_sole_voter = raft.membership().all_voters().eq([raft.id()]);
+    if is_sole_voter && mark.as_ref().is_some_and(|mark| !mark.has_lost_data && mark.proves_loss(&raft)) {
         return Err(BootError::TailLost { log: last });
     }
+
     Ok(Booted {
         raft,
         log: LogStage::new(log, archive, config.disk_headroom_bytes / 2),
-        apply: ApplyStage::new(store, folder.clone(), config.disk_headroom_bytes),
+        apply: ApplyStage::new(store, dir.clone(), config.disk_headroom_bytes),
         clock,
         mark,
         mark_file,
@@ -235,17 +232,20 @@ pub fn open(folder: &DiskDir, state: Arc<dyn RowStore>, config: &BootConfig) -> 
 /// Returns whether `recovered` was reset to start after the snapshot. If so, the log on disk still has to be
 /// reset. Fails if the store is missing state that the log has already released.
 pub fn reset_log_to_installed_snapshot(
-    folder: &DiskDir,
+    dir: &DiskDir,
     applied: Index,
     recovered: &mut Recovered,
 ) -> Result<bool, BootError> {
+    // The log needs no reset if it starts at the snapshot or later, or has the snapshot's last entry.
     let start = recovered.start.index;
     let is_new = |snapshot: &SnapshotMeta| {
         let is_last_included = |entry: &Entry| (entry.index, entry.term) == (snapshot.index, snapshot.term);
         snapshot.index > start && !recovered.entries.iter().any(is_last_included)
     };
-    match newest_installed(folder, applied)?.filter(is_new) {
+
+    match newest_installed(dir, applied)?.filter(is_new) {
         Some(snapshot) => {
+            // The term must not be older than the log. A vote in the newer term would have been persisted.
             if snapshot.term > recovered.hard_state.term {
                 recovered.hard_state = HardState { term: snapshot.term, vote: None };
             }
@@ -259,8 +259,26 @@ pub fn reset_log_to_installed_snapshot(
 }
 
 /// Returns the log's directory inside the data directory.
-pub fn log_folder(folder: &DiskDir) -> DiskDir {
-    DiskDir { disk: folder.disk.clone(), path: folder.path.join("log") }
+pub fn log_folder(dir: &DiskDir) -> DiskDir {
+    DiskDir { disk: dir.disk.clone(), path: dir.path.join("log") }
+}
+
+/// Recovers cluster time from the store, which has applied the log up to `applied`, and from the log's
+/// entries.
+fn recover_clock(applied: Index, store: &Store, entries: &[Entry]) -> ClusterClock {
+    let mut clock = ClusterClock::new(applied, store.time_ms());
+    for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Command) {
+        clock.logged(0, entry.index, command::stamp_of(&entry.data));
+    }
+    clock
+}
+
+/// Returns whether a log of `entries`, which starts after `start`, lacks the last entry that the mark records
+/// as committed.
+fn lacks_marked_entry(mark: &Mark, start: Index, entries: &[Entry]) -> bool {
+    let committed = mark.history.last();
+    let is_marked = |entry: &Entry| entry.index == committed.index && entry.term == committed.term;
+    committed.index > start && !entries.iter().any(is_marked)
 }
 
 fn identity(config: &BootConfig) -> LogIdentity {

@@ -70,25 +70,25 @@ impl Directory {
 
     /// Returns the member with this ID.
     pub fn get(&self, id: NodeId) -> Option<&Member> {
-        self.members.iter().find(|m| m.id == id.0)
+        self.members.iter().find(|member| member.id == id.0)
     }
 
     /// Returns the member that node `id` is going to replace, because the two share a member slot.
     pub fn replaced_by(&self, id: NodeId) -> Option<&Member> {
         let slot = self.get(id)?.slot;
-        self.members.iter().find(|m| m.slot == slot && m.id != id.0)
+        self.members.iter().find(|other| other.slot == slot && other.id != id.0)
     }
 
     /// Returns the lowest unused member slot.
     pub fn free_slot(&self) -> u32 {
-        (0..).find(|slot| self.members.iter().all(|m| m.slot != *slot)).unwrap_or(u32::MAX)
+        (0..).find(|slot| self.members.iter().all(|member| member.slot != *slot)).unwrap_or(u32::MAX)
     }
 
     /// Adds a member, or updates the member with the same ID.
     pub fn put(&mut self, member: Member) {
-        self.members.retain(|m| m.id != member.id);
+        self.members.retain(|other| other.id != member.id);
         self.members.push(member);
-        self.members.sort_by_key(|m| (m.slot, m.id));
+        self.members.sort_by_key(|member| (member.slot, member.id));
     }
 
     /// Removes a member permanently, and records its ID as removed.
@@ -96,8 +96,9 @@ impl Directory {
         if self.get(id).is_none() {
             return;
         }
-        self.members.retain(|m| m.id != id.0);
+        self.members.retain(|member| member.id != id.0);
         self.removed.push(id.0);
+
         let forgotten = self.removed.len().saturating_sub(REMOVED_MAX);
         self.removed.drain(..forgotten);
     }

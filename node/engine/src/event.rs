@@ -266,7 +266,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Returns the index of the last entry.
+    /// Returns the index of the last entry, or `after` if there is none.
     pub fn last(&self) -> Index {
         self.entries.last().map_or(self.after, |entry| entry.index)
     }

@@ -32,14 +32,14 @@ impl StoreFullFlag {
 /// Holds and runs the current flush of the store's memtable to disk.
 pub struct FlushStage {
     job: Option<FlushJob>,
-    room: StoreFullFlag,
+    full_flag: StoreFullFlag,
 }
 
 impl FlushStage {
-    /// Creates the flush stage, which reports a full disk through `room`, the flag from
+    /// Creates the flush stage, which reports a full disk through `full_flag`, the flag from
     /// [`LogStage::store_full_flag`](crate::log_stage::LogStage::store_full_flag).
-    pub fn new(room: StoreFullFlag) -> FlushStage {
-        FlushStage { job: None, room }
+    pub fn new(full_flag: StoreFullFlag) -> FlushStage {
+        FlushStage { job: None, full_flag }
     }
 
     /// Sets the next flush to run, and returns whether the stage was idle. An unfinished older flush is
@@ -54,15 +54,16 @@ impl FlushStage {
     /// state.
     pub fn run(&mut self) -> Result<Option<u64>, StoreError> {
         let Some(job) = self.job.take() else { unreachable!("no flush was begun") };
+
         match job.run() {
             Ok(index) => {
-                if self.room.set(false) {
+                if self.full_flag.set(false) {
                     tracing::info!("disk space is available again: the store was flushed");
                 }
                 Ok(Some(index))
             }
             Err(error) if error.is_disk_full() => {
-                if self.room.set(true) {
+                if self.full_flag.set(true) {
                     tracing::error!(
                         %error,
                         "cannot flush the store because the disk is full: this node acknowledges no writes until space \
@@ -73,7 +74,8 @@ impl FlushStage {
                 Ok(None)
             }
             Err(error) => {
-                self.room.set(false);
+                // The flush is dropped, so the log no longer has to wait for it.
+                self.full_flag.set(false);
                 Err(error)
             }
         }

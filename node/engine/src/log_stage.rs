@@ -69,12 +69,14 @@ impl LogStage {
     /// Executes jobs in order, and removes the completed ones from `jobs`. Jobs that remain did not fit on
     /// the disk, and must be retried; later writes never overtake them. After an error, the node must stop.
     pub fn run(&mut self, jobs: &mut VecDeque<LogJob>) -> Result<Progress, LogError> {
+        let accepts_entries =
+            !self.store_full_flag.is_full() && self.has_headroom(jobs.iter().map(LogJob::bytes).sum())?;
+
+        // Run jobs until one does not fit. A job without entries, such as a vote, may use the headroom.
         let mut durable = None;
         let mut full = false;
-        let has_room =
-            !self.store_full_flag.is_full() && self.has_headroom(jobs.iter().map(LogJob::bytes).sum())?;
         while let Some(job) = jobs.front() {
-            if job.entries() > 0 && !has_room {
+            if job.entries() > 0 && !accepts_entries {
                 full = true;
                 break;
             }
@@ -88,6 +90,8 @@ impl LogStage {
             }
             jobs.pop_front();
         }
+
+        // One sync covers all of the writes (group commit).
         if durable.is_some() {
             self.log.sync()?;
         }
@@ -110,6 +114,7 @@ impl LogStage {
         Ok(true)
     }
 
+    /// Runs one job. Returns its token if it is a write, which is durable only after the next sync.
     fn carry_out(&mut self, job: &LogJob) -> Result<Option<PersistToken>, LogError> {
         match job {
             LogJob::Persist { token, hard_state, reset, entries } => {
@@ -145,6 +150,7 @@ impl LogStage {
                 self.archive.add(*prev_term, entries).unwrap_or_else(warn)
             }
             ArchiveJob::Read(to, first) => {
+                // The engine takes a read without entries as a failure.
                 let (prev_term, entries) = self.archive.read(*first).map_err(warn).unwrap_or_default();
                 self.archive_reads.push(ArchiveRead { to: *to, prev_term, entries });
             }
@@ -167,15 +173,15 @@ impl LogStage {
     /// they may free the space that the write needs. Reordering is safe because those jobs only affect
     /// entries that have long been durable.
     fn make_room(&mut self, jobs: &mut VecDeque<LogJob>) -> Result<(), LogError> {
-        let mut left = VecDeque::with_capacity(jobs.len());
+        let mut remaining = VecDeque::with_capacity(jobs.len());
         for job in jobs.drain(..) {
             match job {
                 LogJob::Release(start) => self.log.release(&start)?,
                 LogJob::Archive(job) => self.run_archive_job(&job),
-                write => left.push_back(write),
+                write => remaining.push_back(write),
             }
         }
-        *jobs = left;
+        *jobs = remaining;
         Ok(())
     }
 

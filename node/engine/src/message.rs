@@ -216,20 +216,9 @@ fn to_wire(message: &PeerMessage) -> wire::Kind {
         PeerMessage::Forward { id, command } => {
             wire::Kind::Forward(wire::Forward { id: *id, command: command.clone() })
         }
-        PeerMessage::ForwardReply { id, result } => wire::Kind::ForwardReply(wire::ForwardReply {
-            id: *id,
-            result: Some(match result {
-                ForwardResult::Applied(reply) => wire::ForwardOutcome::Applied(reply.clone()),
-                ForwardResult::Rejected => wire::ForwardOutcome::Rejected(true),
-                ForwardResult::Overloaded(_) => wire::ForwardOutcome::Overloaded(true),
-                ForwardResult::StorageFull(why) => wire::ForwardOutcome::StorageFull(why.clone()),
-                ForwardResult::Unknown => wire::ForwardOutcome::Unknown(true),
-            }),
-            limit: match result {
-                ForwardResult::Overloaded(limit) => Some(limit.name().to_owned()),
-                _ => None,
-            },
-        }),
+        PeerMessage::ForwardReply { id, result } => {
+            wire::Kind::ForwardReply(forward_reply_to_wire(*id, result))
+        }
         PeerMessage::Introduce {
             peer_address,
             etcd_address,
@@ -240,11 +229,7 @@ fn to_wire(message: &PeerMessage) -> wire::Kind {
             state,
         } => wire::Kind::Introduce(wire::Introduce {
             peer_address: peer_address.clone(),
-            etcd_address: match etcd_address {
-                EtcdAddress::Unknown => None,
-                EtcdAddress::Disabled => Some(String::new()),
-                EtcdAddress::At(address) => Some(address.clone()),
-            },
+            etcd_address: etcd_address_to_wire(etcd_address),
             version: build.version.clone(),
             feature_level: build.feature_level,
             is_low_on_disk: *is_low_on_disk,
@@ -257,15 +242,7 @@ fn to_wire(message: &PeerMessage) -> wire::Kind {
         }),
         PeerMessage::Standing { members, time } => wire::Kind::Standing(wire::Standing {
             time: *time,
-            members: members
-                .iter()
-                .map(|m| wire::MemberProgress {
-                    id: m.id.0,
-                    matched: m.matched.0,
-                    alive: m.alive,
-                    impairment: impairment_to_wire(m.impairment),
-                })
-                .collect(),
+            members: members.iter().map(progress_to_wire).collect(),
         }),
         PeerMessage::ReadIndex { id, term } => {
             wire::Kind::ReadIndex(wire::ReadIndex { id: *id, term: term.0 })
@@ -276,49 +253,18 @@ fn to_wire(message: &PeerMessage) -> wire::Kind {
         PeerMessage::Admin { id, request } => {
             wire::Kind::Admin(wire::Admin { id: *id, request: Some(admin_to_wire(request)) })
         }
-        PeerMessage::AdminReply { id, result } => wire::Kind::AdminReply(wire::AdminReply {
-            id: *id,
-            result: Some(match result {
-                AdminResult::Done(reply) => wire::AdminOutcome::Done(wire::AdminDone {
-                    cluster: reply.cluster.0,
-                    members: reply
-                        .members
-                        .iter()
-                        .map(|member| wire::AdminMember {
-                            id: member.id.0,
-                            slot: member.slot,
-                            peer_address: member.peer_address.clone(),
-                            client_address: member.client_address.clone(),
-                            voter: member.is_voter,
-                        })
-                        .collect(),
-                }),
-                AdminResult::NotLeader => wire::AdminOutcome::NotLeader(true),
-                AdminResult::Rejected(why) => wire::AdminOutcome::Rejected(why.clone()),
-                AdminResult::NoSuchMember(id) => wire::AdminOutcome::NoSuchMember(id.0),
-                AdminResult::Busy => wire::AdminOutcome::Busy(true),
-                AdminResult::Unknown => wire::AdminOutcome::Unknown(true),
-            }),
-        }),
+        PeerMessage::AdminReply { id, result } => {
+            wire::Kind::AdminReply(wire::AdminReply { id: *id, result: Some(admin_result_to_wire(result)) })
+        }
     }
 }
 
 fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
     Ok(match kind {
         wire::Kind::Raft(message) => PeerMessage::Raft(raft_from_wire(message)?),
-        wire::Kind::Forward(m) => PeerMessage::Forward { id: m.id, command: m.command },
-        wire::Kind::ForwardReply(m) => PeerMessage::ForwardReply {
-            id: m.id,
-            result: match m.result.ok_or(MessageError::UnknownKind)? {
-                wire::ForwardOutcome::Applied(reply) => ForwardResult::Applied(reply),
-                wire::ForwardOutcome::Rejected(_) => ForwardResult::Rejected,
-                wire::ForwardOutcome::Overloaded(_) => ForwardResult::Overloaded(
-                    m.limit.as_deref().and_then(Limit::named).unwrap_or(Limit::Leader),
-                ),
-                wire::ForwardOutcome::StorageFull(why) => ForwardResult::StorageFull(why),
-                wire::ForwardOutcome::Unknown(_) => ForwardResult::Unknown,
-            },
-        },
+        wire::Kind::Forward(wire::Forward { id, command }) => PeerMessage::Forward { id, command },
+        wire::Kind::ForwardReply(reply) => forward_reply_from_wire(reply)?,
+        // The introduction of older builds, which has nothing but the address.
         wire::Kind::IntroduceByAddress(peer_address) => PeerMessage::Introduce {
             peer_address,
             etcd_address: EtcdAddress::Unknown,
@@ -328,66 +274,107 @@ fn from_wire(kind: wire::Kind) -> Result<PeerMessage, MessageError> {
             report: SelfReport::default(),
             state: None,
         },
-        wire::Kind::Introduce(m) => PeerMessage::Introduce {
-            peer_address: m.peer_address,
-            etcd_address: match m.etcd_address {
-                None => EtcdAddress::Unknown,
-                Some(address) if address.is_empty() => EtcdAddress::Disabled,
-                Some(address) => EtcdAddress::At(address),
-            },
-            build: Build { version: m.version, feature_level: m.feature_level },
-            is_low_on_disk: m.is_low_on_disk,
-            free_bytes: m.free_bytes,
-            report: SelfReport {
-                disk: impairment_from_wire(m.disk),
-                disconnected: m.disconnected.into_iter().map(NodeId).collect(),
-                repair_index: m.repair_index.map(Index),
-                backups: m.backups,
-            },
-            state: m.state,
-        },
-        wire::Kind::Standing(m) => PeerMessage::Standing {
-            time: m.time,
-            members: (m.members.into_iter())
-                .map(|m| MemberProgress {
-                    id: NodeId(m.id),
-                    matched: Index(m.matched),
-                    alive: m.alive,
-                    impairment: impairment_from_wire(m.impairment),
-                })
-                .collect(),
-        },
-        wire::Kind::ReadIndex(m) => PeerMessage::ReadIndex { id: m.id, term: Term(m.term) },
-        wire::Kind::ReadIndexReply(m) => PeerMessage::ReadIndexReply { id: m.id, index: m.index.map(Index) },
-        wire::Kind::Admin(m) => PeerMessage::Admin {
-            id: m.id,
-            request: admin_from_wire(m.request.ok_or(MessageError::UnknownKind)?),
-        },
-        wire::Kind::AdminReply(m) => PeerMessage::AdminReply {
-            id: m.id,
-            result: match m.result.ok_or(MessageError::UnknownKind)? {
-                wire::AdminOutcome::Done(done) => AdminResult::Done(AdminReply {
-                    cluster: ClusterId(done.cluster),
-                    members: done
-                        .members
-                        .into_iter()
-                        .map(|member| MemberSummary {
-                            id: NodeId(member.id),
-                            slot: member.slot,
-                            peer_address: member.peer_address,
-                            client_address: member.client_address,
-                            is_voter: member.voter,
-                        })
-                        .collect(),
-                }),
-                wire::AdminOutcome::NotLeader(_) => AdminResult::NotLeader,
-                wire::AdminOutcome::Rejected(why) => AdminResult::Rejected(why),
-                wire::AdminOutcome::NoSuchMember(id) => AdminResult::NoSuchMember(NodeId(id)),
-                wire::AdminOutcome::Busy(_) => AdminResult::Busy,
-                wire::AdminOutcome::Unknown(_) => AdminResult::Unknown,
-            },
+        wire::Kind::Introduce(introduction) => introduction_from_wire(introduction),
+        wire::Kind::Standing(wire::Standing { members, time }) => {
+            PeerMessage::Standing { members: members.into_iter().map(progress_from_wire).collect(), time }
+        }
+        wire::Kind::ReadIndex(wire::ReadIndex { id, term }) => {
+            PeerMessage::ReadIndex { id, term: Term(term) }
+        }
+        wire::Kind::ReadIndexReply(wire::ReadIndexReply { id, index }) => {
+            PeerMessage::ReadIndexReply { id, index: index.map(Index) }
+        }
+        wire::Kind::Admin(wire::Admin { id, request }) => {
+            PeerMessage::Admin { id, request: admin_from_wire(request.ok_or(MessageError::UnknownKind)?) }
+        }
+        wire::Kind::AdminReply(wire::AdminReply { id, result }) => PeerMessage::AdminReply {
+            id,
+            result: admin_result_from_wire(result.ok_or(MessageError::UnknownKind)?),
         },
     })
+}
+
+fn forward_reply_to_wire(id: u64, result: &ForwardResult) -> wire::ForwardReply {
+    let outcome = match result {
+        ForwardResult::Applied(reply) => wire::ForwardOutcome::Applied(reply.clone()),
+        ForwardResult::Rejected => wire::ForwardOutcome::Rejected(true),
+        ForwardResult::Overloaded(_) => wire::ForwardOutcome::Overloaded(true),
+        ForwardResult::StorageFull(why) => wire::ForwardOutcome::StorageFull(why.clone()),
+        ForwardResult::Unknown => wire::ForwardOutcome::Unknown(true),
+    };
+
+    // The limit has a field of its own, which older builds ignore.
+    let limit = match result {
+        ForwardResult::Overloaded(limit) => Some(limit.name().to_owned()),
+        _ => None,
+    };
+    wire::ForwardReply { id, result: Some(outcome), limit }
+}
+
+fn forward_reply_from_wire(reply: wire::ForwardReply) -> Result<PeerMessage, MessageError> {
+    let result = match reply.result.ok_or(MessageError::UnknownKind)? {
+        wire::ForwardOutcome::Applied(reply) => ForwardResult::Applied(reply),
+        wire::ForwardOutcome::Rejected(_) => ForwardResult::Rejected,
+        wire::ForwardOutcome::Overloaded(_) => {
+            // An older leader names no limit, and a newer one may name one that this build does not know.
+            let limit = reply.limit.as_deref().and_then(Limit::named);
+            ForwardResult::Overloaded(limit.unwrap_or(Limit::Leader))
+        }
+        wire::ForwardOutcome::StorageFull(why) => ForwardResult::StorageFull(why),
+        wire::ForwardOutcome::Unknown(_) => ForwardResult::Unknown,
+    };
+    Ok(PeerMessage::ForwardReply { id: reply.id, result })
+}
+
+fn introduction_from_wire(introduction: wire::Introduce) -> PeerMessage {
+    PeerMessage::Introduce {
+        peer_address: introduction.peer_address,
+        etcd_address: etcd_address_from_wire(introduction.etcd_address),
+        build: Build { version: introduction.version, feature_level: introduction.feature_level },
+        is_low_on_disk: introduction.is_low_on_disk,
+        free_bytes: introduction.free_bytes,
+        report: SelfReport {
+            disk: impairment_from_wire(introduction.disk),
+            disconnected: introduction.disconnected.into_iter().map(NodeId).collect(),
+            repair_index: introduction.repair_index.map(Index),
+            backups: introduction.backups,
+        },
+        state: introduction.state,
+    }
+}
+
+fn etcd_address_to_wire(address: &EtcdAddress) -> Option<String> {
+    match address {
+        EtcdAddress::Unknown => None,
+        EtcdAddress::Disabled => Some(String::new()),
+        EtcdAddress::At(address) => Some(address.clone()),
+    }
+}
+
+fn etcd_address_from_wire(address: Option<String>) -> EtcdAddress {
+    match address {
+        None => EtcdAddress::Unknown,
+        Some(address) if address.is_empty() => EtcdAddress::Disabled,
+        Some(address) => EtcdAddress::At(address),
+    }
+}
+
+fn progress_to_wire(progress: &MemberProgress) -> wire::MemberProgress {
+    wire::MemberProgress {
+        id: progress.id.0,
+        matched: progress.matched.0,
+        alive: progress.alive,
+        impairment: impairment_to_wire(progress.impairment),
+    }
+}
+
+fn progress_from_wire(progress: wire::MemberProgress) -> MemberProgress {
+    MemberProgress {
+        id: NodeId(progress.id),
+        matched: Index(progress.matched),
+        alive: progress.alive,
+        impairment: impairment_from_wire(progress.impairment),
+    }
 }
 
 fn impairment_to_wire(impairment: Option<Impairment>) -> u32 {
@@ -410,6 +397,7 @@ fn impairment_from_wire(code: u32) -> Option<Impairment> {
         4 => Some(Impairment::Partitioned),
         5 => Some(Impairment::DiskSlow),
         6 => Some(Impairment::StoreDamaged),
+        // Either no fault, or one that only a newer build knows.
         _ => None,
     }
 }
@@ -434,15 +422,58 @@ fn admin_to_wire(request: &AdminRequest) -> wire::AdminAction {
 
 fn admin_from_wire(request: wire::AdminAction) -> AdminRequest {
     match request {
-        wire::AdminAction::AddMember(m) => AdminRequest::AddMember {
-            id: NodeId(m.id),
-            slot: m.slot,
-            peer_address: m.peer_address,
-            client_address: m.client_address,
-        },
+        wire::AdminAction::AddMember(wire::AddMember { id, slot, peer_address, client_address }) => {
+            AdminRequest::AddMember { id: NodeId(id), slot, peer_address, client_address }
+        }
         wire::AdminAction::Promote(id) => AdminRequest::Promote { id: NodeId(id) },
         wire::AdminAction::Remove(id) => AdminRequest::Remove { id: NodeId(id) },
-        wire::AdminAction::TransferLeadership(m) => AdminRequest::TransferLeadership { to: m.to.map(NodeId) },
+        wire::AdminAction::TransferLeadership(wire::Transfer { to }) => {
+            AdminRequest::TransferLeadership { to: to.map(NodeId) }
+        }
+    }
+}
+
+fn admin_result_to_wire(result: &AdminResult) -> wire::AdminOutcome {
+    let member_to_wire = |member: &MemberSummary| wire::AdminMember {
+        id: member.id.0,
+        slot: member.slot,
+        peer_address: member.peer_address.clone(),
+        client_address: member.client_address.clone(),
+        voter: member.is_voter,
+    };
+
+    match result {
+        AdminResult::Done(reply) => wire::AdminOutcome::Done(wire::AdminDone {
+            cluster: reply.cluster.0,
+            members: reply.members.iter().map(member_to_wire).collect(),
+        }),
+        AdminResult::NotLeader => wire::AdminOutcome::NotLeader(true),
+        AdminResult::Rejected(why) => wire::AdminOutcome::Rejected(why.clone()),
+        AdminResult::NoSuchMember(id) => wire::AdminOutcome::NoSuchMember(id.0),
+        AdminResult::Busy => wire::AdminOutcome::Busy(true),
+        AdminResult::Unknown => wire::AdminOutcome::Unknown(true),
+    }
+}
+
+fn admin_result_from_wire(outcome: wire::AdminOutcome) -> AdminResult {
+    let member_from_wire = |member: wire::AdminMember| MemberSummary {
+        id: NodeId(member.id),
+        slot: member.slot,
+        peer_address: member.peer_address,
+        client_address: member.client_address,
+        is_voter: member.voter,
+    };
+
+    match outcome {
+        wire::AdminOutcome::Done(done) => AdminResult::Done(AdminReply {
+            cluster: ClusterId(done.cluster),
+            members: done.members.into_iter().map(member_from_wire).collect(),
+        }),
+        wire::AdminOutcome::NotLeader(_) => AdminResult::NotLeader,
+        wire::AdminOutcome::Rejected(why) => AdminResult::Rejected(why),
+        wire::AdminOutcome::NoSuchMember(id) => AdminResult::NoSuchMember(NodeId(id)),
+        wire::AdminOutcome::Busy(_) => AdminResult::Busy,
+        wire::AdminOutcome::Unknown(_) => AdminResult::Unknown,
     }
 }
 
@@ -481,29 +512,35 @@ fn raft_to_wire(message: &Message) -> wire::Raft {
         Body::TimeoutNow { last_index } => wire::RaftBody::TimeoutNow(last_index.0),
         Body::SnapshotInstalled { match_index } => wire::RaftBody::SnapshotInstalled(match_index.0),
     };
+
     wire::Raft { from: message.from.0, to: message.to.0, term: message.term.0, body: Some(body) }
 }
 
 fn raft_from_wire(message: wire::Raft) -> Result<Message, MessageError> {
     let body = match message.body.ok_or(MessageError::UnknownKind)? {
-        wire::RaftBody::PreVote(m) => Body::PreVote { last_index: Index(m.index), last_term: Term(m.term) },
+        wire::RaftBody::PreVote(last) => {
+            Body::PreVote { last_index: Index(last.index), last_term: Term(last.term) }
+        }
         wire::RaftBody::PreVoteReply(granted) => Body::PreVoteReply { granted },
-        wire::RaftBody::Vote(m) => {
-            Body::Vote { last_index: Index(m.index), last_term: Term(m.term), transfer: m.transfer }
+        wire::RaftBody::Vote(last) => {
+            Body::Vote { last_index: Index(last.index), last_term: Term(last.term), transfer: last.transfer }
         }
         wire::RaftBody::VoteReply(granted) => Body::VoteReply { granted },
-        wire::RaftBody::Append(m) => append_from_wire(m)?,
+        wire::RaftBody::Append(append) => append_from_wire(append)?,
         wire::RaftBody::AppendAccepted(index) => Body::AppendAccepted { match_index: Index(index) },
-        wire::RaftBody::AppendRejected(m) => Body::AppendRejected {
-            prev_index: Index(m.prev_index),
-            hint_index: Index(m.hint_index),
-            hint_term: Term(m.hint_term),
+        wire::RaftBody::AppendRejected(rejection) => Body::AppendRejected {
+            prev_index: Index(rejection.prev_index),
+            hint_index: Index(rejection.hint_index),
+            hint_term: Term(rejection.hint_term),
         },
-        wire::RaftBody::Heartbeat(m) => Body::Heartbeat { commit: Index(m.commit), context: m.context },
+        wire::RaftBody::Heartbeat(wire::Heartbeat { commit, context }) => {
+            Body::Heartbeat { commit: Index(commit), context }
+        }
         wire::RaftBody::HeartbeatReply(context) => Body::HeartbeatReply { context },
         wire::RaftBody::TimeoutNow(index) => Body::TimeoutNow { last_index: Index(index) },
         wire::RaftBody::SnapshotInstalled(index) => Body::SnapshotInstalled { match_index: Index(index) },
     };
+
     Ok(Message { from: NodeId(message.from), to: NodeId(message.to), term: Term(message.term), body })
 }
 
@@ -516,9 +553,12 @@ fn append_from_wire(append: wire::Append) -> Result<Body, MessageError> {
             2 => EntryKind::Membership,
             _ => return Err(MessageError::UnknownKind),
         };
+
+        // The entries are consecutive, so their indexes are not sent.
         let index = Index(append.prev_index.saturating_add(1 + offset as u64));
         entries.push(Entry { index, term: Term(entry.term), kind, data: entry.data });
     }
+
     Ok(Body::Append {
         prev_index: Index(append.prev_index),
         prev_term: Term(append.prev_term),

@@ -78,10 +78,12 @@ pub fn may_promote(
     if let Some(old) = replaced.filter(|old| !is_silent(*old)) {
         return Err(UnsafeChange::ReplacesLiving { new: id, old });
     }
+
     // Replacing a voter uses joint consensus, which also needs a quorum of the current voters.
     if replaced.is_some_and(|old| voters.contains(&old)) {
         keeps_quorum(voters, &is_fit)?;
     }
+
     let mut next: BTreeSet<NodeId> =
         voters.iter().copied().filter(|voter| Some(*voter) != replaced).collect();
     next.insert(id);
@@ -90,8 +92,8 @@ pub fn may_promote(
 
 fn keeps_quorum(voters: &BTreeSet<NodeId>, is_fit: impl Fn(NodeId) -> bool) -> Result<(), UnsafeChange> {
     let fit = voters.iter().filter(|voter| is_fit(**voter)).count();
-    let (voters, quorum) = (voters.len(), majority_size(voters.len()));
-    if fit < quorum { Err(UnsafeChange::NoQuorum { voters, fit, quorum }) } else { Ok(()) }
+    let quorum = majority_size(voters.len());
+    if fit < quorum { Err(UnsafeChange::NoQuorum { voters: voters.len(), fit, quorum }) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -42,9 +42,11 @@ impl SpaceBackoff {
     /// Returns whether to reject an offer that arrives while the disk has `free_bytes`.
     pub fn skips_offer(&mut self, free_bytes: u64) -> bool {
         let has_more_space = free_bytes > self.free_bytes.saturating_add(self.free_bytes / 16);
-        let skips = !has_more_space && self.offers_skipped < self.offers_to_skip;
-        self.offers_skipped += u32::from(skips);
-        skips
+        if has_more_space || self.offers_skipped >= self.offers_to_skip {
+            return false;
+        }
+        self.offers_skipped += 1;
+        true
     }
 }
 
@@ -57,11 +59,12 @@ pub struct IncomingSnapshot {
 struct Transfer {
     from: NodeId,
     id: u64,
+    /// The sequence number of the newest offer, which every response repeats.
     ask: u32,
     meta: SnapshotMeta,
     sink: SnapshotSink,
     /// Whether the sender has been told which snapshot chunk is needed, and that chunk has not arrived yet.
-    told: bool,
+    awaits_requested_chunk: bool,
     /// The number of calls of [`IncomingSnapshot::keep_if_advancing`] since the last chunk.
     idle_checks: u32,
 }
@@ -86,22 +89,21 @@ impl IncomingSnapshot {
     /// for the sender.
     pub fn begin(&mut self, store: &Store, from: NodeId, offer: Offer) -> Result<Response, StoreError> {
         let Offer { id, ask, meta } = offer;
-        match &mut self.transfer {
-            Some(transfer) if (transfer.from, transfer.id) == (from, id) && transfer.meta == meta => {
-                transfer.ask = ask;
-                transfer.told = true;
-                Ok(transfer.wanted())
-            }
-            _ => {
-                // Drop the old snapshot transfer first, because dropping it deletes its staged data.
-                self.transfer = None;
-                let sink = store.begin_install()?;
-                let transfer = Transfer { from, id, ask, meta, sink, told: true, idle_checks: 0 };
-                let wanted = transfer.wanted();
-                self.transfer = Some(transfer);
-                Ok(wanted)
-            }
+
+        // A repeated offer resumes its transfer, with the chunks that have already arrived.
+        if let Some(transfer) = &mut self.transfer
+            && transfer.matches(from, id)
+            && transfer.meta == meta
+        {
+            transfer.ask = ask;
+            return Ok(transfer.request_next_chunk());
         }
+
+        // Drop the old snapshot transfer first, because dropping it deletes its staged data.
+        self.transfer = None;
+        let sink = store.begin_install()?;
+        let transfer = Transfer { from, id, ask, meta, sink, awaits_requested_chunk: false, idle_checks: 0 };
+        Ok(self.transfer.insert(transfer).request_next_chunk())
     }
 
     /// Returns whether a snapshot is being received.
@@ -112,10 +114,11 @@ impl IncomingSnapshot {
     /// Returns whether a snapshot is being received. Abandons a transfer that has had no chunk for several
     /// calls, because its sender may never come back.
     pub fn keep_if_advancing(&mut self) -> bool {
-        self.transfer.take_if(|transfer| {
-            transfer.idle_checks += 1;
-            transfer.idle_checks > IDLE_CHECKS_MAX
-        });
+        let Some(transfer) = &mut self.transfer else { return false };
+        transfer.idle_checks += 1;
+        if transfer.idle_checks > IDLE_CHECKS_MAX {
+            self.transfer = None;
+        }
         self.is_under_way()
     }
 
@@ -133,57 +136,62 @@ impl IncomingSnapshot {
 
     /// Handles a received snapshot chunk.
     pub fn take(&mut self, from: NodeId, id: u64, sequence: u32, data: &Bytes) -> ChunkOutcome {
-        let Some(transfer) = self.transfer.as_mut().filter(|t| (t.from, t.id) == (from, id)) else {
-            return ChunkOutcome::Rejected(
-                Response::Rejected { id },
-                "no such snapshot is being received".to_string(),
-            );
+        let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.matches(from, id)) else {
+            let why = "no such snapshot is being received".to_string();
+            return ChunkOutcome::Rejected(Response::Rejected { id }, why);
         };
+
+        // Ignore a duplicate, and a chunk that was sent before the sender was told to go back to an earlier
+        // one.
         let wanted = transfer.sink.wanted_sequence();
-        if sequence < wanted || (sequence > wanted && transfer.told) {
-            // The snapshot chunk is a duplicate, or was sent before the sender was told to go back to an
-            // earlier chunk.
+        if sequence < wanted || (sequence > wanted && transfer.awaits_requested_chunk) {
             return ChunkOutcome::Ignored;
         }
         if sequence > wanted {
-            transfer.told = true;
-            return ChunkOutcome::Rejected(
-                transfer.wanted(),
-                format!("got chunk {sequence} instead of {wanted}"),
-            );
+            let why = format!("got chunk {sequence} instead of {wanted}");
+            return ChunkOutcome::Rejected(transfer.request_next_chunk(), why);
         }
+
+        // A corrupt chunk is requested again, and any other error ends the transfer.
         match transfer.sink.add_chunk(data) {
             Ok(()) => {
-                transfer.told = false;
+                transfer.awaits_requested_chunk = false;
                 transfer.idle_checks = 0;
             }
             Err(error) if error.is_disk_full() => return ChunkOutcome::DiskFull(error.to_string()),
             Err(error @ StoreError::BadChunk { .. }) => {
-                transfer.told = true;
-                return ChunkOutcome::Rejected(transfer.wanted(), error.to_string());
+                return ChunkOutcome::Rejected(transfer.request_next_chunk(), error.to_string());
             }
-            Err(error) => return self.give_up(id, &error),
+            Err(error) => return self.abandon(id, &error),
         }
-        if !transfer.sink.is_complete() {
+
+        // The last chunk ends the transfer, and its data is staged for the installation.
+        let Some(Transfer { sink, meta, .. }) = self.transfer.take_if(|transfer| transfer.sink.is_complete())
+        else {
             return ChunkOutcome::Added;
-        }
-        match self.transfer.take().map(|transfer| (transfer.sink.stage(), transfer.meta)) {
-            Some((Ok(staged), meta)) => ChunkOutcome::Complete(staged, meta),
-            Some((Err(error), _)) if error.is_disk_full() => ChunkOutcome::DiskFull(error.to_string()),
-            Some((Err(error), _)) => self.give_up(id, &error),
-            None => ChunkOutcome::Ignored,
+        };
+        match sink.stage() {
+            Ok(staged) => ChunkOutcome::Complete(staged, meta),
+            Err(error) if error.is_disk_full() => ChunkOutcome::DiskFull(error.to_string()),
+            Err(error) => self.abandon(id, &error),
         }
     }
 
     /// Abandons the snapshot transfer after a store error. The node keeps running without the
     /// snapshot.
-    fn give_up(&mut self, id: u64, error: &StoreError) -> ChunkOutcome {
+    fn abandon(&mut self, id: u64, error: &StoreError) -> ChunkOutcome {
         ChunkOutcome::Rejected(self.reject(id), error.to_string())
     }
 }
 
 impl Transfer {
-    fn wanted(&self) -> Response {
+    fn matches(&self, from: NodeId, id: u64) -> bool {
+        self.from == from && self.id == id
+    }
+
+    /// Returns the response that tells the sender where to continue.
+    fn request_next_chunk(&mut self) -> Response {
+        self.awaits_requested_chunk = true;
         Response::Wanted { id: self.id, ask: self.ask, sequence: self.sink.wanted_sequence() }
     }
 }

@@ -28,6 +28,7 @@ pub struct OutgoingSnapshot {
     source: SnapshotSource,
     term: Term,
     meta: Option<SnapshotMeta>,
+    /// The sequence number of the newest offer.
     ask: u32,
     /// The sequence number of the oldest snapshot offer whose response is still valid. Several offers may be
     /// outstanding, so that the sender still accepts a response that arrives after it has repeated the offer.
@@ -37,7 +38,7 @@ pub struct OutgoingSnapshot {
     wanted: Option<u32>,
     /// How many times in a row the receiver has repeated its request for the same chunk on an unbroken
     /// connection.
-    again: u32,
+    repeats: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,7 +78,7 @@ impl OutgoingSnapshot {
             open_from: 1,
             phase: Phase::Asking,
             wanted: None,
-            again: 0,
+            repeats: 0,
         }
     }
 
@@ -135,6 +136,7 @@ impl OutgoingSnapshot {
         if self.phase != Phase::Streaming {
             return Ok(None);
         }
+
         let sequence = self.source.next_sequence();
         let Some(data) = self.source.next_chunk(bytes_max)? else {
             self.phase = Phase::Sent;
@@ -149,21 +151,7 @@ impl OutgoingSnapshot {
             Response::Wanted { id, ask, sequence }
                 if id == self.id && (self.open_from..=self.ask).contains(&ask) =>
             {
-                if sequence > self.source.next_sequence() {
-                    return Ok(SendOutcome::Failed("the receiver requested a chunk that does not exist"));
-                }
-                let asked = self.phase == Phase::Asking;
-                // A snapshot chunk that was lost when a connection broke does not count as corrupt.
-                self.again = if asked || self.wanted != Some(sequence) { 0 } else { self.again + 1 };
-                self.wanted = Some(sequence);
-                if self.again >= SAME_CHUNK_MAX {
-                    return Ok(SendOutcome::Failed("the receiver requested the same chunk too many times"));
-                }
-                let resumed = sequence > 0 && (asked || sequence < self.source.next_sequence());
-                self.source.resume_at(sequence)?;
-                self.phase = Phase::Streaming;
-                self.open_from = self.ask;
-                Ok(SendOutcome::Continue { resumed })
+                self.continue_at(sequence)
             }
             Response::Installed { id } if id == self.id => Ok(SendOutcome::Installed),
             Response::Rejected { id } if id == self.id => {
@@ -173,5 +161,29 @@ impl OutgoingSnapshot {
                 Ok(SendOutcome::Nothing)
             }
         }
+    }
+
+    /// Continues the transfer with the chunk that the receiver has requested.
+    fn continue_at(&mut self, sequence: u32) -> Result<SendOutcome, StoreError> {
+        if sequence > self.source.next_sequence() {
+            return Ok(SendOutcome::Failed("the receiver requested a chunk that does not exist"));
+        }
+
+        // A snapshot chunk that was lost when a connection broke does not count as corrupt.
+        let was_asking = self.phase == Phase::Asking;
+        let is_repeated = !was_asking && self.wanted == Some(sequence);
+        self.repeats = if is_repeated { self.repeats + 1 } else { 0 };
+        self.wanted = Some(sequence);
+        if self.repeats >= SAME_CHUNK_MAX {
+            return Ok(SendOutcome::Failed("the receiver requested the same chunk too many times"));
+        }
+
+        let resumed = sequence > 0 && (was_asking || sequence < self.source.next_sequence());
+        self.source.resume_at(sequence)?;
+        self.phase = Phase::Streaming;
+
+        // Responses to earlier offers know nothing of the chunks that are sent from now on.
+        self.open_from = self.ask;
+        Ok(SendOutcome::Continue { resumed })
     }
 }

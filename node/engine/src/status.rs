@@ -153,7 +153,7 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// The recorded peer addresses that this node does not dial, because they may lead to the original of a
     /// copy.
-    pub former_addresses: std::collections::BTreeSet<String>,
+    pub former_addresses: BTreeSet<String>,
     /// The other connected members' knowledge of scheduled backups.
     pub peer_backups: Vec<BackupTimes>,
     /// The number of leader changes that this node has seen since startup.
@@ -226,7 +226,7 @@ impl Status {
     /// Returns the leader's client address, if known.
     pub fn leader_client_address(&self) -> Option<&str> {
         let leader = self.leader?;
-        self.members.iter().find(|m| m.id == leader).map(|m| m.client_address.as_str())
+        self.members.iter().find(|member| member.id == leader).map(|member| member.client_address.as_str())
     }
 }
 

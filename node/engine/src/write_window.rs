@@ -64,6 +64,7 @@ pub(super) struct Window {
 impl Window {
     /// Returns whether a write of this size may be sent.
     pub(super) fn admits(&mut self, now_ms: u64, bytes: usize) -> bool {
+        // Forget the commits that are older than the target latency, and the writes that count as lost.
         let target_ms = self.base_latency_ms + QUEUE_DELAY_MS;
         while let Some(old) = self.committed.pop_front_if(|sample| sample.at_ms + target_ms <= now_ms) {
             self.committed_bytes -= old.bytes;
@@ -73,17 +74,17 @@ impl Window {
             self.small_bytes -= lost.small_bytes();
         }
 
+        // A tiny window drains the queue, so that the next write measures the base latency again.
         let is_outdated = self.late_since_ms.is_some_and(|since_ms| since_ms + LATE_MS_MAX <= now_ms);
         let window_bytes =
             if is_outdated { SMALL_RESERVE_BYTES } else { self.committed_bytes.max(WINDOW_BYTES_MIN) };
-        self.sent_bytes < window_bytes || bytes <= SMALL_BYTES && self.small_bytes < SMALL_RESERVE_BYTES
+        self.sent_bytes < window_bytes || (bytes <= SMALL_BYTES && self.small_bytes < SMALL_RESERVE_BYTES)
     }
 
     pub(super) fn record_sent(&mut self, now_ms: u64, id: FlightId, bytes: usize) {
         // Small writes never stop, so their reserve counts as an empty queue.
-        if self.sent_bytes < SMALL_RESERVE_BYTES
-            && self.probe.and_then(|probe| self.position(probe)).is_none()
-        {
+        let is_queue_empty = self.sent_bytes < SMALL_RESERVE_BYTES;
+        if is_queue_empty && !self.is_probe_in_flight() {
             self.probe = Some(id);
             self.late_since_ms = None;
         }
@@ -113,6 +114,10 @@ impl Window {
 
     pub(super) fn record_failed(&mut self, id: FlightId) {
         self.remove(id);
+    }
+
+    fn is_probe_in_flight(&self) -> bool {
+        self.probe.is_some_and(|probe| self.position(probe).is_some())
     }
 
     fn position(&self, id: FlightId) -> Option<usize> {
@@ -170,17 +175,20 @@ impl<W> Backlog<W> {
         if self.is_empty() {
             self.flows.clear();
         }
+
+        // A write finishes after its flow's previous one. An idle flow starts now, and so saves up no credit.
         let flow = Flow { principal, node, is_small: bytes <= SMALL_BYTES };
         let finish = self.flows.entry(flow.clone()).or_default();
         *finish = self.virtual_time.max(*finish) + bytes as u64;
+
         self.arrivals += 1;
         self.writes.insert((*finish, self.arrivals), Waiting { flow, bytes, write });
     }
 
     /// Removes the next write, if `admits` accepts its size.
     pub(super) fn pop_if(&mut self, admits: impl FnOnce(usize) -> bool) -> Option<W> {
-        let ((finish, _), next) =
-            self.writes.first_entry().filter(|next| admits(next.get().bytes))?.remove_entry();
+        let first = self.writes.first_entry().filter(|first| admits(first.get().bytes))?;
+        let ((finish, _), next) = first.remove_entry();
         self.virtual_time = self.virtual_time.max(finish);
         Some(next.write)
     }
@@ -191,7 +199,10 @@ impl<W> Backlog<W> {
         if !self.writes.values().any(|waiting| is_over(&waiting.write)) {
             return Vec::new();
         }
-        let (mut taken, mut refunds) = (Vec::new(), BTreeMap::new());
+
+        // Each remaining write moves forward by the bytes that were taken from its flow ahead of it.
+        let mut taken = Vec::new();
+        let mut refunds = BTreeMap::new();
         for ((finish, arrival), waiting) in std::mem::take(&mut self.writes) {
             if is_over(&waiting.write) {
                 *refunds.entry(waiting.flow).or_insert(0) += waiting.bytes as u64;
@@ -200,6 +211,7 @@ impl<W> Backlog<W> {
                 self.writes.insert((finish - refunds.get(&waiting.flow).unwrap_or(&0), arrival), waiting);
             }
         }
+
         for (flow, refund) in refunds {
             self.flows.entry(flow).and_modify(|finish| *finish -= refund);
         }

@@ -26,6 +26,7 @@ struct Sample {
 impl Digests {
     /// Records the digest after the entry at `index`.
     pub fn add(&mut self, index: Index, digest: u128) {
+        // A sample is no longer needed if every power of two that divides its index divides `index` too.
         while self.samples.pop_if(|last| last.index.trailing_zeros() <= index.0.trailing_zeros()).is_some() {}
         self.samples.push(Sample { index: index.0, digest: digest as u64 });
     }

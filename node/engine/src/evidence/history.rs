@@ -42,6 +42,7 @@ impl CommitHistory {
 
     /// Records a committed entry.
     pub fn add_entry(&mut self, entry: &Entry) {
+        // A leader's first entry is a no-op, whose data is its stamp.
         let stamp = entry.data.first_chunk().filter(|_| entry.kind == EntryKind::Noop);
         self.add(EntryId { term: entry.term, index: entry.index }, stamp.copied().map(u64::from_le_bytes));
     }
@@ -55,9 +56,13 @@ impl CommitHistory {
     pub fn contradicts(&self, other: &CommitHistory) -> bool {
         let mut ranges: Vec<&TermRange> = self.ranges.iter().chain(&other.ranges).collect();
         ranges.sort_by_key(|range| range.term);
+
+        // Each term must begin after the end of all earlier terms, in both histories.
         let mut end_of_earlier_terms = 0;
-        for term in ranges.chunk_by(|one, other| one.term == other.term) {
-            let (one, other) = (term[0], term[term.len() - 1]);
+        for of_term in ranges.chunk_by(|one, other| one.term == other.term) {
+            // If only one history has the term, these are the same range.
+            let one = of_term[0];
+            let other = of_term[of_term.len() - 1];
             let has_two_leaders = one.stamp.zip(other.stamp).is_some_and(|(one, other)| one != other);
             if has_two_leaders || one.first.min(other.first) <= end_of_earlier_terms {
                 return true;
@@ -68,10 +73,12 @@ impl CommitHistory {
     }
 
     fn add(&mut self, EntryId { term, index }: EntryId, stamp: Option<u64>) {
+        // A restarted node applies entries again that its mark already records.
         let last = self.last();
         if index <= last.index || term < last.term {
             return;
         }
+
         match self.ranges.last_mut() {
             Some(range) if range.term == term.0 => range.last = index.0,
             _ => self.ranges.push(TermRange { term: term.0, first: index.0, last: index.0, stamp }),

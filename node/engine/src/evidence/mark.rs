@@ -39,7 +39,8 @@ pub struct Mark {
 impl Mark {
     /// Describes the current state of `raft`. The mark may be written once that state is durable.
     pub fn of(raft: &Raft, history: CommitHistory, has_lost_data: bool) -> Mark {
-        let (state, last) = (raft.hard_state(), raft.last_entry());
+        let state = raft.hard_state();
+        let last = raft.last_entry();
         let synced = (last.term == state.term).then_some(last.index.0);
         Mark { term: state.term.0, has_voted: state.vote.is_some(), synced, history, has_lost_data }
     }
@@ -47,11 +48,20 @@ impl Mark {
     /// Returns whether a node that starts as `raft` has lost a term, a vote or an entry.
     pub fn proves_loss(&self, raft: &Raft) -> bool {
         let now = Mark::of(raft, CommitHistory::default(), false);
+        let has_lost_term = now.term < self.term;
+
+        // A later term clears the vote, and its leader may truncate the log, so these two count only in the
+        // same term.
+        let is_same_term = now.term == self.term;
+        let has_lost_vote = is_same_term && self.has_voted && !now.has_voted;
+        let has_lost_synced = is_same_term && now.synced < self.synced;
+
+        // A committed entry stays in the log in every term, until it is compacted.
         let committed = self.history.last();
-        self.has_lost_data
-            || now.term < self.term
-            || now.term == self.term && (self.has_voted && !now.has_voted || now.synced < self.synced)
-            || committed.index >= raft.first_index() && raft.term_at(committed.index) != Some(committed.term)
+        let is_compacted = committed.index < raft.first_index();
+        let has_lost_committed = !is_compacted && raft.term_at(committed.index) != Some(committed.term);
+
+        self.has_lost_data || has_lost_term || has_lost_vote || has_lost_synced || has_lost_committed
     }
 }
 
@@ -70,7 +80,7 @@ struct Block {
 
 /// The writer of the mark's file.
 pub struct MarkFile {
-    folder: DiskDir,
+    dir: DiskDir,
     identity: LogIdentity,
     file: Option<Box<dyn DiskFile>>,
     next_sequence: u64,
@@ -78,14 +88,15 @@ pub struct MarkFile {
 
 impl MarkFile {
     /// Returns the writer, and the newest readable mark of this identity.
-    pub fn open(folder: &DiskDir, identity: LogIdentity) -> (MarkFile, Option<Mark>) {
-        let file = folder.disk.open(&folder.path.join(MARK_FILE)).ok();
+    pub fn open(dir: &DiskDir, identity: LogIdentity) -> (MarkFile, Option<Mark>) {
+        let file = dir.disk.open(&dir.path.join(MARK_FILE)).ok();
         let newest = (0..BLOCKS)
             .filter_map(|nth| read_block(file.as_deref()?, nth))
             .filter(|block| (block.cluster, block.node) == (identity.cluster, identity.node))
             .max_by_key(|block| block.sequence);
+
         let next_sequence = newest.as_ref().map_or(0, |block| block.sequence + 1);
-        (MarkFile { folder: folder.clone(), identity, file, next_sequence }, newest.map(|block| block.mark))
+        (MarkFile { dir: dir.clone(), identity, file, next_sequence }, newest.map(|block| block.mark))
     }
 
     /// Writes and syncs a mark. A failure may be retried, because every write replaces a whole block.
@@ -97,9 +108,11 @@ impl MarkFile {
             .encode_length_delimited(&mut &mut *body)
             .map_err(io::Error::other)?;
         checksum.copy_from_slice(&crc32c::crc32c(body).to_le_bytes());
+
+        // The sequence advances only on success, so a retry cannot overwrite the previous mark.
         let file = match &self.file {
             Some(file) => file,
-            None => self.file.insert(create(&self.folder)?),
+            None => self.file.insert(create(&self.dir)?),
         };
         file.write_all_at(&bytes, self.next_sequence % BLOCKS * BLOCK_BYTES as u64)?;
         file.sync_data()?;
@@ -108,11 +121,13 @@ impl MarkFile {
     }
 }
 
+/// Creates the file at its full size. An existing file could not be opened, and is replaced.
 fn create(DiskDir { disk, path: directory }: &DiskDir) -> io::Result<Box<dyn DiskFile>> {
     let path = directory.join(MARK_FILE);
     if disk.exists(&path)? {
         disk.remove(&path)?;
     }
+
     let file = disk.create(&path)?;
     file.allocate_zeroed(BLOCKS * BLOCK_BYTES as u64)?;
     disk.sync_dir(directory)?;
@@ -142,8 +157,8 @@ mod tests {
     #[test]
     fn a_torn_mark_leaves_the_previous_one_and_another_identity_has_none() {
         let disk = SimDisk::new();
-        let folder = DiskDir { disk: disk.shared(), path: "/data".into() };
-        folder.disk.create_dir_all(&folder.path).unwrap();
+        let dir = DiskDir { disk: disk.shared(), path: "/data".into() };
+        dir.disk.create_dir_all(&dir.path).unwrap();
         let mut history = CommitHistory::default();
         for number in u64::MAX - 2 * TERMS_MAX as u64..u64::MAX {
             history.add_entry(&Entry {
@@ -154,16 +169,16 @@ mod tests {
             });
         }
         let largest = |term| Mark { term, history: history.clone(), ..Mark::default() };
-        let read = |identity| MarkFile::open(&folder, identity).1;
+        let read = |identity| MarkFile::open(&dir, identity).1;
         for term in 1..=3 {
-            MarkFile::open(&folder, IDENTITY).0.write(largest(term)).unwrap();
+            MarkFile::open(&dir, IDENTITY).0.write(largest(term)).unwrap();
             assert_eq!(read(IDENTITY), Some(largest(term)));
         }
         assert_eq!(read(LogIdentity { node: 3, ..IDENTITY }), None);
         assert_eq!(read(LogIdentity { cluster: 3, ..IDENTITY }), None);
-        disk.flip_bit(&folder.path.join(MARK_FILE), 40, 0);
+        disk.flip_bit(&dir.path.join(MARK_FILE), 40, 0);
         assert_eq!(read(IDENTITY), Some(largest(2)));
-        disk.edit(&folder.path.join(MARK_FILE), b"short");
+        disk.edit(&dir.path.join(MARK_FILE), b"short");
         assert_eq!(read(IDENTITY), None);
     }
 

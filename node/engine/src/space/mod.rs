@@ -123,9 +123,11 @@ pub(crate) struct SpacePolicy {
 impl SpacePolicy {
     /// Records a measurement. They must arrive about once a second.
     pub(crate) fn measure(&mut self, now_ms: u64, measured: Measurement) {
+        // A store that is smaller than its growth predicts has got back compacted space.
         let expected_bytes = self.measured.store_bytes + std::mem::take(&mut self.grown_bytes);
         self.note_returned(now_ms, expected_bytes.saturating_sub(measured.store_bytes));
         self.measured = measured;
+
         self.demand.start_interval();
         self.has_bulk_write = false;
         self.undos.expire(now_ms);
@@ -191,6 +193,8 @@ impl SpacePolicy {
         }
 
         self.has_bulk_write |= write.is_bulk;
+
+        // Below the limit, writers are throttled only to leave space for undos, so those are exempt.
         let is_exempt = is_undo && !self.is_at_limit();
         let is_admitted =
             is_exempt || self.throttle.as_mut().is_none_or(|throttle| throttle.admits(now_ms, write));
@@ -221,11 +225,14 @@ impl SpacePolicy {
             return Some(Compaction::OverBudget(trim));
         }
 
+        // Any other history is dropped only for a write.
         if !self.demand.has_write() {
             return None;
         }
-        let for_shortage = (self.history.revision_that_frees(shortage_bytes, newest_droppable))
-            .filter(|_| self.measured.limit_bytes.is_some_and(|limit| self.is_history_worth_dropping(limit)));
+        let is_worthwhile =
+            || self.measured.limit_bytes.is_some_and(|limit| self.is_history_worth_dropping(limit));
+        let for_shortage =
+            self.history.revision_that_frees(shortage_bytes, newest_droppable).filter(|_| is_worthwhile());
         match for_shortage.or_else(|| self.last_resort(now_ms)) {
             Some(revision) => Some(Compaction::ForSpace(revision)),
             None => hints.extra_history.filter(|_| self.measured.is_any_disk_scarce).map(Compaction::Expired),
