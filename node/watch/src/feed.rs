@@ -6,7 +6,6 @@ use crate::filter::{Interests, Wanted};
 use crate::ring::{BATCHES_MAX, Batch, Item, Ring, RingHead};
 use balsa_store::{Change, Changed, HistoryError, View};
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 /// The maximum number of changes in a batch. A batch may exceed it to complete its last revision.
 const ROWS_MAX: usize = 1_000;

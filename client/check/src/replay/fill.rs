@@ -5,7 +5,7 @@
 //! unknown writes are considered only if one of them must explain why a key was seen absent.
 
 use super::walk::{Contradiction, Mark, Walk};
-use crate::history::{Condition, Kind, Operation, Step};
+use crate::history::{Condition, Kind, Step};
 
 /// A sentinel in the list of writes that may have created a revision. It means that no further
 /// unknown-outcome write took effect.
