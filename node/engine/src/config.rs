@@ -80,4 +80,3 @@ pub enum StartKind {
     /// The node has a new address and new peers, which the membership does not record yet.
     Relocated,
 }
-
