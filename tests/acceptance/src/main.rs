@@ -30,7 +30,7 @@ enum Suite {
     /// Runs the README's curl commands on each node of a dev cluster, before and after a restart.
     ReadmeCurl,
     /// Runs every command in the documentation, with a new cluster for each page. Quick: no Go and Java.
-    Docs,
+    Docs(suites::docs::Arguments),
     /// Checks that realistic user input gives either the expected result or an error that names the cause.
     UserInput(suites::user_input::Arguments),
     /// Checks the CLI's output in a terminal, and that its output in a pipe matches the released build's.
@@ -163,7 +163,7 @@ fn main() -> ExitCode {
     let name = matches.subcommand_name().unwrap_or_default();
     let outcome = match suite {
         Suite::ReadmeCurl => run(suites::readme_curl::run()),
-        Suite::Docs => run(suites::docs::run(quick)),
+        Suite::Docs(arguments) => run(suites::docs::run(&arguments, quick)),
         Suite::UserInput(arguments) => run(suites::user_input::run(name, &arguments)),
         Suite::CliOutput(arguments) => run(suites::user_input::run(name, &arguments)),
         Suite::Released(arguments) => run(suites::released::run(&arguments, quick)),

@@ -64,10 +64,10 @@ pub fn steps(page: &str) -> Outcome<(Vec<Step>, usize)> {
                         step.output = Some(block);
                     }
                 }
-                "text" | "json" | "yaml" => {}
+                "text" | "json" | "yaml" | "mermaid" => {}
                 other => {
                     return Err(Failure(format!(
-                        "line {}: unknown block type `{other}`: use `sh run`, `sh shown`, `output`, `text`, `json` or `yaml`",
+                        "line {}: unknown block type `{other}`: use `sh run`, `sh shown`, `output`, `text`, `json`, `yaml` or `mermaid`",
                         at + 1
                     )));
                 }

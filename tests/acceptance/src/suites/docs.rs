@@ -8,27 +8,9 @@
 use crate::support::shell_on_cluster::{self, Ran};
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
 use balsa_harness::page;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The documentation pages with commands to run.
-const PAGES: [&str; 16] = [
-    "README.md",
-    "docs/getting-started/tour.md",
-    "docs/using/http-api.md",
-    "docs/using/cli.md",
-    "docs/using/files.md",
-    "docs/using/services.md",
-    "docs/using/config-from-git.md",
-    "docs/using/recipes.md",
-    "docs/operating/machines.md",
-    "docs/operating/backup.md",
-    "docs/operating/scheduled-backups.md",
-    "docs/operating/security.md",
-    "docs/operating/teams.md",
-    "docs/operating/outgrowing.md",
-    "docs/getting-started/migrate-from-etcd.md",
-    "docs/getting-started/migrate-from-consul.md",
-];
 /// A page whose compilers and libraries take minutes to install.
 const SLOW_PAGE: &str = "docs/using/recipes-go-java.md";
 /// How long the commands of one documentation page may take.
@@ -46,12 +28,27 @@ curl() {
 }
 "#;
 
-/// Runs the commands of all documentation pages, and returns a summary of how many were run and checked.
-pub(crate) async fn run(quick: bool) -> Outcome<String> {
+/// The arguments of `docs`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The pages to run, relative to the repository's root [default: all that have a `sh run` block]
+    pages: Vec<PathBuf>,
+}
+
+/// Runs the commands of the documentation pages, and returns a summary of how many were run and checked.
+pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
+    let mut pages = arguments.pages.clone();
+    if pages.is_empty() {
+        pages.push("README.md".into());
+        find_pages(Path::new("docs"), &mut pages)?;
+        pages.retain(|page| !quick || page != Path::new(SLOW_PAGE));
+        pages.sort();
+    }
+
     let (mut ran, mut compared, mut shown) = (0, 0, 0);
-    let pages = Vec::from_iter(PAGES.into_iter().chain((!quick).then_some(SLOW_PAGE)));
-    for page in &pages {
-        let figures = run_page(page).await.map_err(|Failure(why)| Failure(format!("{page}: {why}")))?;
+    for path in &pages {
+        let page = path.display();
+        let figures = run_page(path).await.map_err(|Failure(why)| Failure(format!("{page}: {why}")))?;
         println!(
             "{page}: {} steps run, {} outputs compared, {} blocks only shown",
             figures.0, figures.1, figures.2
@@ -66,7 +63,24 @@ pub(crate) async fn run(quick: bool) -> Outcome<String> {
     ))
 }
 
-async fn run_page(page: &str) -> Outcome<(usize, usize, usize)> {
+/// Adds the pages below `directory` that have commands to run.
+fn find_pages(directory: &Path, pages: &mut Vec<PathBuf>) -> Outcome<()> {
+    let root = balsa_harness::workspace();
+    for entry in std::fs::read_dir(root.join(directory)).context("list the manual")? {
+        let entry = entry.context("list the manual")?;
+        let path = directory.join(entry.file_name());
+        if entry.path().is_dir() {
+            find_pages(&path, pages)?;
+        } else if path.extension().is_some_and(|extension| extension == "md")
+            && std::fs::read_to_string(entry.path()).context("read a page")?.contains("```sh run")
+        {
+            pages.push(path);
+        }
+    }
+    Ok(())
+}
+
+async fn run_page(page: &Path) -> Outcome<(usize, usize, usize)> {
     let root = balsa_harness::workspace();
     let text = std::fs::read_to_string(root.join(page)).context("read it")?;
     let (steps, shown) = page::steps(&text)?;
