@@ -38,6 +38,11 @@ lint:
 doc:
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items
 
+# Build the manual as a site in target/site, and check its links
+[group('develop')]
+site:
+    docs/site/build
+
 # Regenerate the OpenAPI description, the CRD and the reference pages
 [group('generate')]
 reference:

@@ -19,7 +19,7 @@ concurrency:
 env:
   TOOLCHAIN: "1.95"
   # `other-suites` runs every suite that is not named here.
-  LINT_SUITES: format patches dependencies clippy javascript scripts
+  LINT_SUITES: format patches dependencies clippy javascript scripts site
   WORKSPACE_SUITES: workspace testdata
 
 jobs:
@@ -32,7 +32,10 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           cache-on-failure: true
-      # .ci/provide compiles cargo-deny into a directory that rust-cache does not keep.
+      - uses: mamba-org/setup-micromamba@v2 # installs mdBook and cargo-deny
+        with:
+          init-shell: none
+      # .ci/provide installs cargo-deny into a directory that rust-cache does not keep.
       - uses: actions/cache/restore@v4
         id: cargo-deny
         with:
@@ -131,6 +134,9 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           cache-on-failure: true
+      - uses: mamba-org/setup-micromamba@v2 # installs Traefik for config-flow
+        with:
+          init-shell: none
       - uses: actions/download-artifact@v8
         with:
           pattern: released-*
