@@ -106,6 +106,11 @@ pub fn find_diverged(dir: &DiskDir) -> io::Result<Option<PathBuf>> {
     Ok(list(dir, DIVERGED_PREFIX)?.into_iter().next())
 }
 
+/// Returns whether the directory keeps the data of any removed member.
+pub fn has_removed(dir: &DiskDir) -> io::Result<bool> {
+    Ok(!list(dir, PREFIX)?.is_empty())
+}
+
 /// Returns the ID and the history of the removed member of `cluster` with the newest data that the directory
 /// keeps, if any.
 pub fn find_removed(dir: &DiskDir, cluster: ClusterId) -> Option<(NodeId, CommitHistory)> {

@@ -15,7 +15,7 @@ use crate::data_dir::identity::{self, Identity};
 use crate::data_dir::set_aside;
 use crate::shell::Handle;
 use balsa_engine::evidence::{CommitHistory, DivergedData};
-use balsa_engine::status::{ClusterId, Phase, Status};
+use balsa_engine::status::{ClusterId, MemberStatus, Phase, Status};
 use balsa_log::DiskDir;
 use balsa_peer::{Inbound, call_control};
 use balsa_raft::NodeId;
@@ -142,8 +142,9 @@ pub async fn wait_until_excluded(dir: &DiskDir, settings: &MembershipSettings, h
 /// Compares set-aside data with the cluster, before and after this node joins it. Keeps the data if it has
 /// diverged, and then notifies `found_diverged`.
 ///
-/// The caller must not poll this future while the data is being set aside, or before
-/// `check_relocation` has recorded the addresses that a member must not dial.
+/// The caller must not poll this future while the data is being set aside. Nor may it do so between the end
+/// of `become_member` and that of `check_relocation`, which records the addresses that a member must not
+/// dial.
 pub async fn check_set_aside_data(
     dir: &DiskDir,
     settings: &MembershipSettings,
@@ -204,7 +205,13 @@ async fn compare_as_member(
     let mut histories = BTreeMap::new();
     let mut interval = INTERVAL;
 
-    while let Some((node, old)) = set_aside::find_removed(dir, cluster) {
+    // A read error looks like missing data, so only a successful listing ends the comparison.
+    while set_aside::has_removed(dir).unwrap_or(true) {
+        let Some((node, old)) = set_aside::find_removed(dir, cluster) else {
+            sleep(INTERVAL_MAX).await;
+            continue;
+        };
+
         let status = handle.status();
         if status.phase == Phase::Removed {
             // The node no longer learns the membership. It compares the data again when it rejoins.
@@ -213,14 +220,16 @@ async fn compare_as_member(
 
         // Until the log lists this node, its membership is older than the one in the join response.
         let is_listed = status.members.iter().any(|member| member.id == own.node);
+        let mut is_conclusive = false;
         let peers = if is_listed {
-            undecided_peers(&status, own.node, &histories, &old)
+            let undecided = undecided_members(&status, own.node, &histories, &old);
+            is_conclusive = undecided.is_empty();
+            addresses_of(&undecided, &status.former_addresses, &settings.initial_peers)
         } else {
-            peer_addresses(own).collect()
+            &peer_addresses(own).collect() - &Addresses::former(dir)
         };
-        let is_conclusive = is_listed && peers.is_empty();
 
-        for response in call_peers(dir, settings, &peers, &request).await {
+        for response in call_peers(settings, peers, &request).await {
             if let Some(history) = response.decode_history() {
                 histories.insert(NodeId(response.node), history);
             }
@@ -240,21 +249,34 @@ async fn compare_as_member(
     }
 }
 
-/// Returns the addresses of the other members whose history is unknown, or ends before `old` does. A history
-/// only grows at its end, so one that has reached the end of `old` without contradicting it never will.
-fn undecided_peers(
-    status: &Status,
+/// Returns the other members whose history is unknown, or ends before `old` does. A history only grows at its
+/// end, so one that has reached the end of `old` without contradicting it never will.
+fn undecided_members<'a>(
+    status: &'a Status,
     own: NodeId,
     histories: &BTreeMap<NodeId, CommitHistory>,
     old: &CommitHistory,
-) -> BTreeSet<String> {
+) -> Vec<&'a MemberStatus> {
     let is_undecided =
         |id: NodeId| histories.get(&id).is_none_or(|history| history.last().index < old.last().index);
-    let undecided = status.members.iter().filter(|member| member.id != own && is_undecided(member.id));
-    undecided.map(|member| member.peer_address.clone()).collect()
+    status.members.iter().filter(|member| member.id != own && is_undecided(member.id)).collect()
 }
 
-/// Marks the data of the removed member `node` as diverged. After a failure, the next comparison tries again.
+/// Returns the addresses at which the engine may dial `members`: the configured ones, and the recorded ones
+/// that are not `former` addresses.
+fn addresses_of(
+    members: &[&MemberStatus],
+    former: &BTreeSet<String>,
+    configured: &BTreeMap<u32, String>,
+) -> BTreeSet<String> {
+    let recorded =
+        members.iter().map(|member| &member.peer_address).filter(|address| !former.contains(*address));
+    let configured = members.iter().filter_map(|member| configured.get(&member.slot));
+    recorded.chain(configured).cloned().collect()
+}
+
+/// Marks the data of the removed member `node` as diverged. If its directory was not renamed, the next
+/// comparison tries again.
 fn keep_as_diverged(dir: &DiskDir, node: NodeId, found_diverged: &Notify) {
     if let Err(error) = set_aside::keep_as_diverged(dir, node) {
         tracing::error!(%error, %node, "cannot mark the data of a removed member as diverged");
@@ -306,25 +328,20 @@ async fn exchange(
     {
         peers.extend(listed);
     }
+
+    // An address from before a relocation may lead to the original of a copy, unless the settings name it.
+    let mut peers = &peers - &Addresses::former(dir);
     peers.extend(settings.initial_peers.values().cloned());
-    call_peers(dir, settings, &peers, &request).await
+    call_peers(settings, peers, &request).await
 }
 
-/// Sends `request` to `peers`, and returns the responses of those that are members. Skips this node's own
-/// address, and those from before a relocation that the settings do not name, because they may lead to the
-/// original of a copy.
+/// Sends `request` to all `peers` but this node, and returns the responses of those that are members.
 async fn call_peers(
-    dir: &DiskDir,
     settings: &MembershipSettings,
-    peers: &BTreeSet<String>,
+    mut peers: BTreeSet<String>,
     request: &Request,
 ) -> Vec<Response> {
-    let mut excluded = Addresses::former(dir);
-    for configured in settings.initial_peers.values() {
-        excluded.remove(configured);
-    }
-    excluded.insert(settings.peer_address.clone());
-    let peers = peers - &excluded;
+    peers.remove(&settings.peer_address);
 
     let request = encode(request);
     let calls = peers.iter().map(async |address| {
