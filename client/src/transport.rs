@@ -325,8 +325,8 @@ impl Transport {
     /// Replaces the "timed out" of a retry that had no more time `left` than connecting may take with the
     /// earlier connection error, such as "Connection refused". Such a timeout says nothing about the node.
     ///
-    /// Only the text of the error changes. The attempt keeps its kind, which determines the outcome, and its
-    /// cause remains a [`Cause::NoAnswer`], which callers match on.
+    /// Only the reported endpoint and text change. The attempt keeps its kind, which determines the outcome,
+    /// and its cause remains a [`Cause::NoAnswer`], which callers match on.
     fn keep_earlier_cause(
         &self,
         attempt: &mut Attempt,

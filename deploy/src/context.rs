@@ -574,7 +574,7 @@ pub(crate) fn read_set(set: &StatefulSet) -> Set {
     let annotation = set.annotations().get(roles::ANNOTATION);
     let declared_roles =
         annotation.map_or_else(|| roles::in_template(&spec.template), |text| roles::names(text));
-    let follows_roles = roles::follows(&spec.template);
+    let reloads_declared_roles = roles::follows(&spec.template);
 
     let pod = spec.template.spec.unwrap_or_default();
     let container = pod.containers.into_iter().find(|container| container.name == CONTAINER);
@@ -598,7 +598,7 @@ pub(crate) fn read_set(set: &StatefulSet) -> Set {
         deletes_volumes: retention.as_deref() == Some("Delete"),
         declared_roles,
         roles_error: annotation.and_then(|text| balsa_wire::roles::parse(text).err()),
-        follows_roles,
+        reloads_declared_roles,
         backups,
         volume_size: spec.volume_claim_templates.iter().flatten().find_map(requested_size),
         is_managed: set.owner_references().iter().any(|owner| owner.kind == BalsaCluster::kind(&())),

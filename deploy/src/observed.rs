@@ -102,7 +102,7 @@ pub struct Set {
     /// The reason why the nodes reject the annotation with the roles.
     pub roles_error: Option<String>,
     /// Whether the roles are only in the annotation, and not in the Pod template.
-    pub follows_roles: bool,
+    pub reloads_declared_roles: bool,
     /// The Pod template's access to backups.
     pub backups: BackupSettings,
     /// The size in the volume claim template, as a Kubernetes quantity.

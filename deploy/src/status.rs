@@ -340,7 +340,7 @@ mod tests {
     fn roles_that_have_no_effect_are_reported() {
         let mut observed = installation(3, "0 1 2", Some(0));
         let set = observed.set.as_mut().unwrap();
-        (set.follows_roles, set.roles_error) = (true, Some("a typo".into()));
+        (set.reloads_declared_roles, set.roles_error) = (true, Some("a typo".into()));
         set.declared_roles.insert("shop".into());
         let text = diagnose(&observed).to_string();
         assert!(text.contains("are invalid: a typo.") && text.contains("Version 0.1.0 does not"), "{text}");

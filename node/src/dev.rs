@@ -389,6 +389,7 @@ fn greet(program: &Path, nodes: &[Node], leader: &str, is_secure: bool) {
     say!("  {curl} -X POST {url}/clear");
     say!("  {curl} {url}/v1/cluster");
     say!();
+    // The client port accepts plain HTTP even with a cluster key.
     say!("The console is at http://localhost:{port}/ui/");
 }
 

@@ -246,7 +246,7 @@ fn check_response(operation: &Operation) -> Result<(), &'static str> {
 /// Writes an operation as a line, including the line end. Keys may be any text. Values must be JSON; others
 /// are quoted as JSON strings.
 pub fn write(operation: &Operation) -> String {
-    let (op, key, written, deleted) = match &operation.kind {
+    let (op, key, payload, deleted) = match &operation.kind {
         Kind::Get { key, value } => (Op::Get, Some(key), value.as_ref(), None),
         Kind::Put { key, value } => (Op::Put, Some(key), Some(value), None),
         Kind::Append { key, value } => (Op::Append, Some(key), Some(value), None),
@@ -268,7 +268,7 @@ pub fn write(operation: &Operation) -> String {
         client: operation.client,
         op,
         key: key.map(ToString::to_string),
-        value: written.and_then(value),
+        value: payload.and_then(to_raw_json),
         expected: operation.condition.as_ref().map(expected),
         conditions: txn.conditions.iter().map(of_key).collect(),
         then: txn.then.iter().map(part).collect(),
@@ -293,7 +293,8 @@ pub fn write(operation: &Operation) -> String {
     text
 }
 
-fn value(text: &Text) -> Option<Box<RawValue>> {
+/// Returns `text` as it is if it is JSON, and otherwise as a JSON string.
+fn to_raw_json(text: &Text) -> Option<Box<RawValue>> {
     let raw = RawValue::from_string(text.to_string());
     raw.or_else(|_| serde_json::value::to_raw_value(&**text)).ok()
 }
@@ -301,7 +302,7 @@ fn value(text: &Text) -> Option<Box<RawValue>> {
 fn expected(condition: &Condition) -> Expected {
     let none = Expected { value: None, absent: None, revision: None };
     match condition {
-        Condition::Value(text) => Expected { value: value(text), ..none },
+        Condition::Value(text) => Expected { value: to_raw_json(text), ..none },
         Condition::Absent => Expected { absent: Some(true), ..none },
         Condition::Exists => Expected { absent: Some(false), ..none },
         Condition::Revision(revision) => Expected { revision: Some(*revision), ..none },
@@ -314,7 +315,7 @@ fn part(step: &Step) -> Part {
         Step::Put { value, .. } => (Op::Put, Some(value), None),
         Step::Delete { deleted, .. } => (Op::Delete, None, deleted.map(u64::from)),
     };
-    Part { op, key: step.key().to_string(), value: written.and_then(value), deleted }
+    Part { op, key: step.key().to_string(), value: written.and_then(to_raw_json), deleted }
 }
 
 /// Serializes a whole history as JSON lines.

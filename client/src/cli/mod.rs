@@ -52,6 +52,7 @@ const SLOW_NOTICE_DELAY: Duration = Duration::from_secs(1);
 ///
 /// A future is compiled in the crate that polls it, so this function keeps the binary from compiling the
 /// commands' futures again.
+#[doc(hidden)]
 pub fn run_blocking(args: Args) -> ExitCode {
     // Threads inherit the priority, so lower it before the runtime starts any.
     if args.is_heavy() {

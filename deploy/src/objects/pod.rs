@@ -35,7 +35,7 @@ impl Installation<'_> {
         }});
 
         let mut annotations = json!({"kubectl.kubernetes.io/default-container": CONTAINER});
-        if self.follows_roles(&image) {
+        if self.reloads_declared_roles(&image) {
             annotations[roles::FOLLOWS] = json!("true");
         }
         let pull_secrets: Vec<Value> = self.pull_secrets.iter().map(|name| json!({"name": name})).collect();
@@ -49,8 +49,12 @@ impl Installation<'_> {
             "spec": {
                 "serviceAccountName": self.name,
                 "automountServiceAccountToken": true,
+                // After a scale-in, the preStop hook waits until the member has been removed.
                 "terminationGracePeriodSeconds": 300,
+                // A Service named `balsa` would otherwise set `BALSA_…` variables, which are the node's
+                // settings.
                 "enableServiceLinks": false,
+                // The crash round kills the node, and PID 1 cannot be killed from inside its namespace.
                 "shareProcessNamespace": self.spec.failover_test.has_crash_round().then_some(true),
                 "imagePullSecrets": (!pull_secrets.is_empty()).then_some(pull_secrets),
                 "securityContext": {

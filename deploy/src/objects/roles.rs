@@ -33,7 +33,7 @@ impl Installation<'_> {
 
     /// Returns whether `image` reads the annotation. If its tag is no version, that is assumed once the image
     /// changes.
-    pub(super) fn follows_roles(&self, image: &str) -> bool {
+    pub(super) fn reloads_declared_roles(&self, image: &str) -> bool {
         let tag = split_image(image).1.trim_start_matches([':', 'v']);
         version_follows(tag).unwrap_or(self.image_with_inline_roles != Some(image))
     }
@@ -41,7 +41,7 @@ impl Installation<'_> {
     /// Returns the value of `BALSA_ROLES` for `image`.
     pub(super) fn roles_variable(&self, image: &str) -> Option<String> {
         let mut roles = Some(self.roles()).filter(|roles| *roles != json!({}))?;
-        if self.follows_roles(image) {
+        if self.reloads_declared_roles(image) {
             roles = if roles.get("anonymous").is_some() { json!({"anonymous": {}}) } else { json!({}) };
         }
         Some(roles.to_string())

@@ -72,7 +72,7 @@ impl Snapshot {
         let pull_secrets = self.accepted.as_ref().map_or(&self.defaults.pull_secrets, |it| &it.pull_secrets);
         let image_with_inline_roles = match (&self.accepted, &self.observed.set) {
             (Some(accepted), _) => accepted.image().filter(|_| !roles::follows(&accepted.template)),
-            (None, Some(set)) => Some(set.image.as_str()).filter(|_| !set.follows_roles),
+            (None, Some(set)) => Some(set.image.as_str()).filter(|_| !set.reloads_declared_roles),
             (None, None) => self.recorded_image_with_inline_roles(),
         };
 

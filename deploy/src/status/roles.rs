@@ -14,7 +14,8 @@ pub(super) fn findings(observed: &Observed, set: &Set) -> impl Iterator<Item = F
 }
 
 fn too_old(observed: &Observed, set: &Set) -> Option<Finding> {
-    let leader = observed.leader().filter(|_| set.follows_roles && !set.declared_roles.is_empty())?;
+    let leader =
+        observed.leader().filter(|_| set.reloads_declared_roles && !set.declared_roles.is_empty())?;
     let is_updated = observed.pod(leader.slot)?.revision == set.revision;
     (is_updated && version_follows(&leader.version) == Some(false)).then(|| Finding {
         severity: Severity::Warning,

@@ -257,7 +257,7 @@ impl StoreWriter {
 
     /// Executes a job. The callback `begin_snapshot` must open a snapshot for the peer, or reuse the one
     /// being sent to it, and return the snapshot's index. After an error, the node must stop.
-    pub fn carry_out<T: Tickets>(
+    pub fn run_job<T: Tickets>(
         &mut self,
         job: ApplyJob<T>,
         begin_snapshot: impl FnOnce(&Store, NodeId) -> Index,

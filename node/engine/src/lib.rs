@@ -357,7 +357,7 @@ impl<T: Tickets> Engine<T> {
 
         let ready = self.raft.take_ready();
         if !ready.is_empty() {
-            self.carry_out(ready);
+            self.handle_ready(ready);
         }
 
         // A mark describes the core's state, so the log write for that state must have been issued.

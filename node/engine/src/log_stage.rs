@@ -80,7 +80,7 @@ impl LogStage {
                 full = true;
                 break;
             }
-            match self.carry_out(job) {
+            match self.run_job(job) {
                 Ok(written) => durable = written.or(durable),
                 Err(LogError::Full { .. }) => {
                     full = true;
@@ -115,7 +115,7 @@ impl LogStage {
     }
 
     /// Runs one job. Returns its token if it is a write, which is durable only after the next sync.
-    fn carry_out(&mut self, job: &LogJob) -> Result<Option<PersistToken>, LogError> {
+    fn run_job(&mut self, job: &LogJob) -> Result<Option<PersistToken>, LogError> {
         match job {
             LogJob::Persist { token, hard_state, reset, entries } => {
                 self.log.append(&LogWrite { hard_state: *hard_state, entries, reset: reset.as_ref() })?;

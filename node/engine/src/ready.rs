@@ -11,7 +11,7 @@ use balsa_store::command;
 
 impl<T: Tickets> Engine<T> {
     /// Turns the core's output for a batch of events into effects.
-    pub(super) fn carry_out(&mut self, ready: Ready) {
+    pub(super) fn handle_ready(&mut self, ready: Ready) {
         // The role and the membership come first, because they determine the peers that messages can reach.
         if let Some(why) = ready.stepped_down {
             tracing::warn!(node = %self.config.id, reason = %why, "this node stops leading");

@@ -290,8 +290,7 @@ mod tests {
         let (sender, disk) = (store(KEYS), Arc::new(SimDisk::default()));
         let folder = DiskDir { disk: disk.clone(), path: "data".into() };
         let mut writer = StoreWriter::new(ApplyStage::new(store(0), folder, 1_000));
-        let mut run =
-            |job| writer.carry_out::<Numbers>(job, |_, _| unreachable!()).unwrap().rejected.is_none();
+        let mut run = |job| writer.run_job::<Numbers>(job, |_, _| unreachable!()).unwrap().rejected.is_none();
         let offer = || {
             let Some(SnapshotFrame::Ask { offer, .. }) = outgoing(1, &sender, 1).ask() else {
                 panic!("no offer")

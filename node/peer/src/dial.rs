@@ -12,7 +12,7 @@ use super::backoff::{Backoff, jitter};
 use super::body::LaneBody;
 use super::control::host_header;
 use super::duplicate::DuplicateState;
-use super::handshake::{CLUSTER, Claim, HandshakeRejection, Hello, PROTOCOL, REJECTED, hex};
+use super::handshake::{CLUSTER, HandshakeRejection, Hello, PROTOCOL, ProcessInfo, REJECTED, hex};
 use super::inbound::Arrival;
 use super::lane::Lane;
 use super::{Inbox, LaneKind, LocalIdentity, PeerConfig};
@@ -418,8 +418,10 @@ impl<I: Inbox> Dialer<I> {
         };
         hello.write(headers);
         self.config.location.write(headers);
-        let claim =
-            Claim { address: Some(&self.config.own_address), is_duplicate: self.duplicate.is_duplicate() };
+        let claim = ProcessInfo {
+            address: Some(&self.config.own_address),
+            is_duplicate: self.duplicate.is_duplicate(),
+        };
         claim.write(headers);
         headers.insert(HOST, host_header(name));
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));

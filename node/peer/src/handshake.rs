@@ -7,7 +7,7 @@
 //! | `Balsa-Cluster`, `Balsa-From`, `Balsa-To` | the IDs of the cluster, sender and receiver, in hexadecimal |
 //! | `Balsa-Incarnation` | a counter that increases with every start of the sender, in decimal |
 //! | `Balsa-Stream` | a counter that increases with every stream that the sender opens; the newest stream wins |
-//! | `Balsa-Address`, `Balsa-Duplicate` | the sender's [`Claim`] to its ID; optional |
+//! | `Balsa-Address`, `Balsa-Duplicate` | the sender's [`ProcessInfo`]; optional |
 //! | `Balsa-Host`, `Balsa-Zone` | the sender's [`Location`]; optional |
 //!
 //! A rejection is a problem document with the reason in its `code` field and in the `Balsa-Refused` header. A
@@ -78,14 +78,14 @@ impl Location {
 
 /// The facts that decide between two processes with one node ID.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Claim<'a> {
+pub(super) struct ProcessInfo<'a> {
     /// The sender's advertised peer address.
     pub(super) address: Option<&'a str>,
     /// Whether any peer has recently rejected the sender as a [duplicate](HandshakeRejection::Duplicate).
     pub(super) is_duplicate: bool,
 }
 
-impl Claim<'_> {
+impl ProcessInfo<'_> {
     pub(super) fn write(&self, headers: &mut HeaderMap) {
         if let Some(Ok(address)) = self.address.map(HeaderValue::try_from) {
             headers.insert(ADDRESS, address);
@@ -95,9 +95,9 @@ impl Claim<'_> {
         }
     }
 
-    pub(super) fn read(headers: &HeaderMap) -> Claim<'_> {
+    pub(super) fn read(headers: &HeaderMap) -> ProcessInfo<'_> {
         let address = headers.get(ADDRESS).and_then(|address| address.to_str().ok());
-        Claim { address, is_duplicate: headers.contains_key(DUPLICATE) }
+        ProcessInfo { address, is_duplicate: headers.contains_key(DUPLICATE) }
     }
 }
 

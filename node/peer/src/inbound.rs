@@ -10,7 +10,7 @@
 
 use super::LaneKind;
 use super::frame::FrameError;
-use super::handshake::{Claim, HandshakeRejection, Hello, Location};
+use super::handshake::{HandshakeRejection, Hello, Location, ProcessInfo};
 use super::stats::{InboundStats, ReceivedCounters, RejectionCounters};
 use balsa_raft::NodeId;
 use parking_lot::{Mutex, MutexGuard};
@@ -59,7 +59,7 @@ struct State {
 struct Session {
     /// The sender's incarnation (count of process starts) and the stream's number. The stream with the
     /// greater pair is newer.
-    age: (u64, u64),
+    generation: (u64, u64),
     source: IpAddr,
     /// The sender's advertised address.
     address: Option<String>,
@@ -134,7 +134,7 @@ pub(super) struct Admission {
     inbound: Inbound,
     pub(super) from: NodeId,
     pub(super) lane: LaneKind,
-    age: (u64, u64),
+    generation: (u64, u64),
     /// Notified to cancel this stream when a newer stream supersedes it, or the sender stops being a peer.
     pub(super) cancel: Arc<Notify>,
     delivering: Arc<tokio::sync::Mutex<()>>,
@@ -207,18 +207,18 @@ impl Inbound {
     pub(super) fn admit(
         &self,
         hello: &Hello,
-        claim: Claim<'_>,
+        claim: ProcessInfo<'_>,
         lane: LaneKind,
         from: IpAddr,
     ) -> Result<Admission, (HandshakeRejection, String)> {
-        let age = (hello.incarnation, hello.stream);
+        let generation = (hello.incarnation, hello.stream);
         let mut state = self.lock();
         state.check_precedence(hello, claim, lane, from)?;
 
         // The stream replaces its predecessor on the same lane, and all streams of an earlier process.
         for open_lane in LaneKind::ALL {
             let Some(session) = state.sessions.get_mut(&(hello.from, open_lane)) else { continue };
-            let (open_incarnation, _) = session.age;
+            let (open_incarnation, _) = session.generation;
             let is_replaced = open_lane == lane || open_incarnation < hello.incarnation;
             if is_replaced && !session.superseded {
                 session.superseded = true;
@@ -233,7 +233,7 @@ impl Inbound {
         let delivering = older.map(|session| session.delivering.clone()).unwrap_or_default();
         let cancel = Arc::new(Notify::new());
         let session = Session {
-            age,
+            generation,
             source: from,
             address: claim.address.map(str::to_owned),
             superseded: false,
@@ -255,7 +255,15 @@ impl Inbound {
         };
 
         self.0.counters.accepted.fetch_add(1, Relaxed);
-        Ok(Admission { inbound: self.clone(), from: hello.from, lane, age, cancel, delivering, received })
+        Ok(Admission {
+            inbound: self.clone(),
+            from: hello.from,
+            lane,
+            generation,
+            cancel,
+            delivering,
+            received,
+        })
     }
 
     /// Returns a receiver that is notified whenever a stream from `node` is accepted.
@@ -309,7 +317,7 @@ impl State {
     fn check_precedence(
         &mut self,
         hello: &Hello,
-        claim: Claim<'_>,
+        claim: ProcessInfo<'_>,
         lane: LaneKind,
         source: IpAddr,
     ) -> Result<(), (HandshakeRejection, String)> {
@@ -317,7 +325,7 @@ impl State {
         for open_lane in LaneKind::ALL {
             // A silent stream is closed within seconds, so an open one shows that its process is running.
             let Some(open) = self.sessions.get(&(node, open_lane)) else { continue };
-            let (open_incarnation, open_stream) = open.age;
+            let (open_incarnation, open_stream) = open.generation;
             let is_older_process = hello.incarnation < open_incarnation;
             let processes = || {
                 let connected = describe_process(open.address.as_deref(), open.source);
@@ -392,7 +400,7 @@ impl Drop for Admission {
 
         // A newer stream may have taken over the entry.
         let key = (self.from, self.lane);
-        if state.sessions.get(&key).is_some_and(|session| session.age == self.age) {
+        if state.sessions.get(&key).is_some_and(|session| session.generation == self.generation) {
             state.sessions.remove(&key);
         }
     }
@@ -425,7 +433,7 @@ mod tests {
         stream: u64,
     ) -> Result<Admission, HandshakeRejection> {
         let hello = Hello { cluster: 1, from: NodeId(1), to: NodeId(2), incarnation, stream };
-        inbound.admit(&hello, Claim::default(), lane, HOME).map_err(|(rejection, _)| rejection)
+        inbound.admit(&hello, ProcessInfo::default(), lane, HOME).map_err(|(rejection, _)| rejection)
     }
 
     fn is_ready<F: Future>(future: F) -> bool {
@@ -487,13 +495,13 @@ mod tests {
         let inbound = Inbound::default();
         for from in 0..2 * SENDERS_MAX as u64 {
             let hello = Hello { cluster: 1, from: NodeId(from), to: NodeId(2), incarnation: 1, stream: 1 };
-            inbound.admit(&hello, Claim::default(), LaneKind::Message, HOME).unwrap();
+            inbound.admit(&hello, ProcessInfo::default(), LaneKind::Message, HOME).unwrap();
         }
         assert_eq!(inbound.lock().senders.len(), SENDERS_MAX);
         let peer = NodeId(u64::MAX);
         let arrivals = inbound.arrivals(peer);
         let hello = Hello { cluster: 1, from: peer, to: NodeId(2), incarnation: 1, stream: 1 };
-        let admission = inbound.admit(&hello, Claim::default(), LaneKind::Message, HOME).unwrap();
+        let admission = inbound.admit(&hello, ProcessInfo::default(), LaneKind::Message, HOME).unwrap();
         assert!(arrivals.has_changed().unwrap());
         assert_eq!(*arrivals.borrow(), Arrival { count: 1, from: Some(HOME) });
         admission.received.count(&[bytes::Bytes::from_static(b"four")]);
@@ -507,7 +515,7 @@ mod tests {
         let inbound = Inbound::default();
         let connect = |address, incarnation, is_duplicate, lane| {
             let hello = Hello { cluster: 1, from: NodeId(1), to: NodeId(2), incarnation, stream: 1 };
-            let claim = Claim { address: Some(address), is_duplicate };
+            let claim = ProcessInfo { address: Some(address), is_duplicate };
             inbound.admit(&hello, claim, lane, HOME).map_err(|(rejection, _)| rejection)
         };
         let copy = |is_duplicate| LaneKind::ALL.map(|lane| connect("copy:1", 2, is_duplicate, lane).err());

@@ -9,7 +9,7 @@ use super::body::KeepaliveBody;
 use super::control;
 use super::frame::{Decoder, FrameError};
 use super::handshake::{
-    CLUSTER, Claim, HandshakeRejection, Hello, REJECTED, check_protocol, hex, write_protocol,
+    CLUSTER, HandshakeRejection, Hello, ProcessInfo, REJECTED, check_protocol, hex, write_protocol,
 };
 use super::inbound::Admission;
 use super::{Inbound, Inbox, InvalidFrame, LaneKind, LocalIdentity, Location, PeerConfig};
@@ -279,7 +279,7 @@ impl<I: Inbox> Server<I> {
         hand_over: &mpsc::Sender<Admitted>,
     ) -> Result<PeerResponse, (HandshakeRejection, String)> {
         let local = *self.identity.borrow();
-        let claim = Claim::read(request.headers());
+        let claim = ProcessInfo::read(request.headers());
 
         // A node without an identity rejects the stream, but can use the caller's address to find its
         // cluster.

@@ -45,7 +45,7 @@ pub(crate) struct Progress {
     /// immediately.
     pub(crate) has_waiting_reads: bool,
     /// Whether the driver is reading archived entries for the follower.
-    pub(crate) is_reading: bool,
+    pub(crate) is_archive_read_pending: bool,
     /// The index of the membership entry that removed this peer, if any. The leader keeps replicating to a
     /// removed peer until the peer learns of its removal, but does not count it toward the new membership's
     /// quorum.
@@ -110,7 +110,7 @@ impl Progress {
             commit_sent: Index::ZERO,
             context: 0,
             has_waiting_reads: false,
-            is_reading: false,
+            is_archive_read_pending: false,
             departing: None,
             state: State::Probe { waiting: false },
             moved_at: now,

@@ -71,7 +71,7 @@ pub(super) async fn put_role(
     context.service.check_role_is_editable(&name)?;
     context.service.require_cluster_key().await?;
 
-    let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
+    let write = receive::admit_and_read_body(&context, &head, body, body::SMALL_BYTES).await?;
     let expected =
         "{\"allow\": [{\"prefix\": PREFIX, \"can\": [\"read\", \"write\", \"lock\"]}], \"members\": [NAME]}";
     let request: wire::PutRole = body::parse(&write.body, expected)?;

@@ -68,7 +68,7 @@ impl Activity {
     }
 
     /// Returns the shared flag that records whether a watch response's headers have been sent.
-    pub(super) fn head(&self) -> &Arc<HeadState> {
+    pub(super) fn response_head(&self) -> &Arc<HeadState> {
         &self.head
     }
 

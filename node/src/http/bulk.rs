@@ -38,7 +38,7 @@ pub(super) async fn post(
     head.reject_conditions()?;
     let limits = context.limits();
     let bytes_max = BODY_BYTES_MAX.min(limits.write_bytes_in_flight / 2).max(txn::body_bytes_max(limits));
-    let write = receive::read_write(&context, &head, body, bytes_max).await?;
+    let write = receive::admit_and_read_body(&context, &head, body, bytes_max).await?;
 
     let expected = r#"{"changes": [{"key": KEY, "revision": N, "value": JSON}], "unchanged"?: {"prefix": PREFIX, "since": N}}"#;
     let BulkRequest { changes, unchanged, dry_run, .. } = body::parse(&write.body, expected)?;

@@ -126,7 +126,7 @@ impl HttpApi {
                 if has_body && response.status().as_u16() >= 400 {
                     activity.note_rejected_body();
                 }
-                if let Some(taken) = relay::take(&mut response, activity.head(), is_chunked) {
+                if let Some(taken) = relay::take(&mut response, activity.response_head(), is_chunked) {
                     *handover.lock() = Some(taken);
                 }
                 activity.set(Phase::Idle);
@@ -147,7 +147,7 @@ impl HttpApi {
                 biased;
                 _ = &mut http => Event::Ended,
                 // This needs no waker: only polling `http`, just above, can send the headers.
-                () = poll_fn(|_| if activity.head().is_sent() { Poll::Ready(()) } else { Poll::Pending }) => Event::HeadSent,
+                () = poll_fn(|_| if activity.response_head().is_sent() { Poll::Ready(()) } else { Poll::Pending }) => Event::HeadSent,
                 () = &mut tick => Event::Tick,
                 changed = state.changed() => if changed.is_ok() { Event::ListenerState } else { Event::Ended },
             };

@@ -112,7 +112,7 @@ pub(super) async fn compact(
 ) -> Result<Response, HttpError> {
     let prefix = head.query(query::PREFIX)?.prefix;
     head.reject_conditions()?;
-    let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
+    let write = receive::admit_and_read_body(&context, &head, body, body::SMALL_BYTES).await?;
     let CompactRequest { revision } = body::parse(&write.body, "{\"revision\": N}")?;
 
     // Compacting at a future revision would discard all history, and is most likely a mistake.

@@ -150,7 +150,7 @@ pub(super) async fn put(
 
     // Pass admission control, and read the body. The write counts as in flight until `write` is dropped.
     let limits = context.limits();
-    let admitted = receive::read_write(&context, &head, body, format.body_bytes_max(limits)).await;
+    let admitted = receive::admit_and_read_body(&context, &head, body, format.body_bytes_max(limits)).await;
     let write = admitted.map_err(|error| match error {
         // Report the size limit on values, which is more useful to the client than the limit on bodies.
         HttpError::Body(BodyError::TooLarge { .. }) => {
@@ -205,7 +205,7 @@ pub(super) async fn increment(
     };
     head.reject_conditions()?;
 
-    let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
+    let write = receive::admit_and_read_body(&context, &head, body, body::SMALL_BYTES).await?;
     body::parse::<body::Empty>(&write.body, "empty, with the amount in ?by=N")?;
     let (Incremented { revision, value }, replayed) = write.execute(Operation::Increment(increment)).await?;
 

@@ -65,7 +65,7 @@ pub(super) async fn grant(
 ) -> Result<Response, HttpError> {
     head.query(&[])?;
     head.reject_conditions()?;
-    let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
+    let write = receive::admit_and_read_body(&context, &head, body, body::SMALL_BYTES).await?;
     let Grant { ttl } = body::parse(&write.body, "{\"ttl\": \"10s\"}")?;
     let operation = Operation::GrantLease(GrantLease { ttl_ms: ttl_field(&ttl)?, number: 0 });
     let (lease, replayed) = write.execute(operation).await?;

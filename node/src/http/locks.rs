@@ -50,7 +50,7 @@ pub(super) async fn acquire(
     context.check_key(name)?;
 
     let bytes_max = context.limits().escaped_value_bytes() + body::SMALL_BYTES;
-    let write = receive::read_write(&context, &head, body, bytes_max).await?;
+    let write = receive::admit_and_read_body(&context, &head, body, bytes_max).await?;
     let expected = "{\"ttl\"?: \"10s\", \"wait\"?: \"30s\", \"lease\"?: N, \"key\"?: KEY, \"value\"?: JSON}";
     let request: Acquire = body::parse(&write.body, expected)?;
     let command = AcquireLock { holder: owner(&head)?, ..to_command(&context, name, &request)? };

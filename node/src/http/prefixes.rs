@@ -79,7 +79,7 @@ pub(super) async fn put(
     body: Body,
 ) -> Result<Response, HttpError> {
     let prefix = editable_prefix(&context, &head).await?;
-    let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
+    let write = receive::admit_and_read_body(&context, &head, body, body::SMALL_BYTES).await?;
     let rule: PrefixRule =
         body::parse(&write.body, r#"{"max_bytes"?: SIZE, "max_keys"?: N, "keep_history"?: SIZE}"#)?;
     rule.check(&prefix).map_err(HttpError::Field)?;

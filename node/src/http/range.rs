@@ -266,7 +266,7 @@ pub(super) async fn delete(
     }
     let span = remaining_range(span, &query)?;
 
-    let write = receive::read_write(&context, &head, body, body::SMALL_BYTES).await?;
+    let write = receive::admit_and_read_body(&context, &head, body, body::SMALL_BYTES).await?;
     body::parse::<body::Empty>(&write.body, "empty")?;
 
     // Each batch gets the whole timeout, unless the client has said by when it needs the response.

@@ -87,7 +87,7 @@ fn id_of_part(request: &RequestId, part: u64) -> RequestId {
 /// Passes a write through admission control and reads its body of at most `limit_bytes`. Memory for a large
 /// body is reserved only when the client has begun to send it, so that slow clients do not hold up other
 /// clients.
-pub(super) async fn read_write<'a>(
+pub(super) async fn admit_and_read_body<'a>(
     context: &'a RequestContext,
     head: &RequestHead,
     body: Body,
@@ -114,7 +114,7 @@ pub(super) async fn write_without_body<T: WriteResult>(
     body: Body,
     operation: Operation,
 ) -> Result<(T, bool), HttpError> {
-    let write = read_write(context, head, body, SMALL_BYTES).await?;
+    let write = admit_and_read_body(context, head, body, SMALL_BYTES).await?;
     parse::<Empty>(&write.body, "empty")?;
     Ok(write.execute(operation).await?)
 }

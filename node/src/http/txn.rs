@@ -57,7 +57,7 @@ pub(super) async fn post(
     head.query(&[])?;
     head.reject_conditions()?;
     let limits = context.limits();
-    let write = receive::read_write(&context, &head, body, body_bytes_max(limits)).await?;
+    let write = receive::admit_and_read_body(&context, &head, body, body_bytes_max(limits)).await?;
 
     let parts: RawTxn =
         body::parse(&write.body, "{\"if\"?: [CONDITION], \"then\"?: [OPERATION], \"else\"?: [OPERATION]}")?;

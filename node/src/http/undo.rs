@@ -46,7 +46,7 @@ pub(super) async fn post(
 ) -> Result<Json<RevertAnswer>, HttpError> {
     head.query(&[])?;
     head.reject_conditions()?;
-    let write = receive::read_write(&context, &head, body, BODY_BYTES_MAX).await?;
+    let write = receive::admit_and_read_body(&context, &head, body, BODY_BYTES_MAX).await?;
     let expected = r#"{"revisions": "2-4,7", "prefix"?: PREFIX, "cursor"?: CURSOR, "dry_run"?: true}"#;
     let undo = Arc::new(Undo::new(&context, body::parse(&write.body, expected)?)?);
 

@@ -1,10 +1,10 @@
 //! Applies committed entries to the store, and sends the replies.
 //!
 //! The store has a single writer, which is reached in two ways. On the fast path ([`ApplyLane::try_apply`]),
-//! the engine thread applies entries that need only memory, such as plain puts. All other work may read the
-//! disk, so it is queued for the apply thread. Entries stay in order because the fast path is used only while
-//! that thread has no pending jobs. [`apply_jobs`](balsa_engine::apply_jobs) defines the jobs and their
-//! scheduling.
+//! the engine thread applies entries that need only memory, such as puts without a request ID. All other work
+//! may read the disk, so it is queued for the apply thread. Entries stay in order because the fast path is
+//! used only while that thread has no pending jobs. [`apply_jobs`](balsa_engine::apply_jobs) defines the jobs
+//! and their scheduling.
 
 #[cfg(test)]
 mod tests;
@@ -133,7 +133,7 @@ impl ApplyLane {
 
             // Jobs that must wait for a flush stay queued, and keep the fast path closed.
             while let Some(job) = queue.next(writer.store.store()) {
-                writer.carry_out(job)?;
+                writer.run_and_report(job)?;
                 done += 1;
             }
             drop(writer);
@@ -170,7 +170,7 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Runs a job and the jobs that follow from it, and reports their outcomes.
-    fn carry_out(&mut self, job: ApplyJob<Live>) -> Result<(), String> {
+    fn run_and_report(&mut self, job: ApplyJob<Live>) -> Result<(), String> {
         let mut next = Some(job);
         while let Some(job) = next.take() {
             let started = Instant::now();
@@ -178,7 +178,7 @@ impl Writer {
             let releases_memory = matches!(job, ApplyJob::ReleaseMemory);
 
             let streams = &self.streams;
-            let outcome = self.store.carry_out(job, |store, to| streams.begin(to, || store.begin_snapshot()));
+            let outcome = self.store.run_job(job, |store, to| streams.begin(to, || store.begin_snapshot()));
             let mut outcome = outcome.map_err(|error| error.to_string())?;
             if releases_memory {
                 balsa_sys::release_memory();

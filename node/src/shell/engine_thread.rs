@@ -430,7 +430,7 @@ impl Driver {
                 break;
             }
             for effect in effects {
-                self.carry_out(effect)?;
+                self.perform_effect(effect)?;
             }
         }
 
@@ -444,7 +444,7 @@ impl Driver {
         Ok(())
     }
 
-    fn carry_out(&mut self, effect: Effect<Live>) -> Result<(), String> {
+    fn perform_effect(&mut self, effect: Effect<Live>) -> Result<(), String> {
         match effect {
             Effect::Send { to, message } => self.outgoing.entry(to).or_default().push(message),
             Effect::Log(job) => self.run_log_job(job)?,

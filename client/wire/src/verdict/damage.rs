@@ -19,7 +19,8 @@ pub(super) fn advice(seen: &ClusterAnswer) -> &'static str {
     }
 }
 
-/// Returns the assessment if stores are damaged, and no intact voter leads or could be elected.
+/// Returns the assessment if stores are damaged, unless an intact voter leads, or is reachable while no
+/// leader is known.
 pub(super) fn without_intact_copy(
     seen: &ClusterAnswer,
     standing: &[Standing],
@@ -44,7 +45,7 @@ pub(super) fn without_intact_copy(
     let learners: Vec<&Member> =
         seen.members.iter().filter(|member| !is_damaged(member) && !intact_voters.contains(member)).collect();
     let is_caught_up = |learner: &&&Member| learner.health == Health::Healthy && learner.lag == Some(0);
-    let absent: Vec<&Member> = intact_voters.iter().chain(&learners).copied().collect();
+    let possible_sources: Vec<&Member> = intact_voters.iter().chain(&learners).copied().collect();
 
     // Restoring a backup loses writes, so it is suggested only if no automatic repair is in sight.
     let mut steps = vec![step_for_damaged_file(first, platform)];
@@ -61,12 +62,12 @@ pub(super) fn without_intact_copy(
         )
     } else {
         steps.extend(steps_to_restore(first, platform.place));
-        if absent.is_empty() {
+        if possible_sources.is_empty() {
             "No member has an intact store. Each reads its file again every few seconds.".to_owned()
         } else {
-            let absent = slots(&absent).to_lowercase();
+            let sources = slots(&possible_sources).to_lowercase();
             format!(
-                "Check that {absent} can be reached. The repair starts automatically from a member that has caught up."
+                "Check that {sources} can be reached. The repair starts automatically from a member that has caught up."
             )
         }
     };

@@ -36,7 +36,7 @@ impl Raft {
         while let RoleState::Leader(leader) = &mut self.role
             && let Some(peer) = leader.peers.get_mut(&to)
         {
-            peer.is_reading = false;
+            peer.is_archive_read_pending = false;
 
             // Stop when the entries run out. They are also useless if the peer's next index has moved while
             // the driver was reading.

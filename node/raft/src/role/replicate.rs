@@ -70,7 +70,7 @@ impl Raft {
         let mut messages: Vec<(NodeId, Body)> = Vec::new();
         for (&id, peer) in &mut leader.peers {
             // The peer's next entries come from the log, from the driver's archive, or as a snapshot.
-            if !needs_compacted(peer, &self.log, window, self.now) {
+            if !needs_compacted_entries(peer, &self.log, window, self.now) {
                 while let Some(append) = next_append(peer, &self.log, window, max_bytes, self.now) {
                     messages.push((id, append));
                     // Extension to basic Raft: once the peer has been sent the whole log, batch new entries
@@ -80,8 +80,8 @@ impl Raft {
                     }
                 }
             } else if leader.archived.contains(&peer.next) {
-                if !peer.is_reading {
-                    peer.is_reading = true;
+                if !peer.is_archive_read_pending {
+                    peer.is_archive_read_pending = true;
                     self.entries_wanted.push((id, peer.next));
                 }
             } else if peer.active {
@@ -175,7 +175,7 @@ impl Raft {
 }
 
 /// Returns whether an append is due, but the next entry to send has been compacted.
-fn needs_compacted(peer: &Progress, log: &Log, window: Window, now: u64) -> bool {
+fn needs_compacted_entries(peer: &Progress, log: &Log, window: Window, now: u64) -> bool {
     peer.state() != PeerState::Snapshot
         && peer.next <= log.compacted()
         && peer.sending(log.last(), window, now) != Sending::Nothing

@@ -273,7 +273,8 @@ impl Store {
 
     /// Applies a command only if that cannot block on the disk. This holds for a put that does not read the
     /// previous value, a lease grant or keep-alive, and increments and etcd transactions on a few recently
-    /// written keys. Otherwise, changes nothing and returns `None`. See [`Store::apply`] for the other rules.
+    /// written keys, unless the command has a request ID. Otherwise, changes nothing and returns `None`. See
+    /// [`Store::apply`] for the other rules.
     pub fn apply_in_memory(&mut self, index: u64, entry: &Bytes) -> Result<Option<Reply>, ApplyError> {
         let (time_ms, command) = decode(index, entry)?;
         let now_ms = self.position.time_ms.max(time_ms);

@@ -101,7 +101,7 @@ impl World {
                 break;
             }
             for effect in effects {
-                self.carry_out(slot, effect)?;
+                self.perform_effect(slot, effect)?;
             }
         }
         self.check_node(slot)?;
@@ -194,7 +194,7 @@ impl World {
         self.give(to, Event::Message { from, message })
     }
 
-    pub(super) fn carry_out(&mut self, slot: Slot, effect: Effect<Sim>) -> Result<(), Violation> {
+    pub(super) fn perform_effect(&mut self, slot: Slot, effect: Effect<Sim>) -> Result<(), Violation> {
         match effect {
             Effect::Send { to, message } => self.send(slot, to, message),
             Effect::Log(job) => self.log_begins(slot, job),

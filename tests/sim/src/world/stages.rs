@@ -193,7 +193,7 @@ impl World {
             }
         }
         let Process { writer, outgoing, .. } = self.process(slot);
-        writer.carry_out(job, |store, to| {
+        writer.run_job(job, |store, to| {
             let begin = || Sending {
                 outgoing: OutgoingSnapshot::new(id, store.begin_snapshot()),
                 turn: 0,
