@@ -251,9 +251,9 @@ codes! {
     /// The body ended early or could not be read.
     IncompleteBody = 400, "incomplete_body", "The body is incomplete",
         "Send the complete request again";
-    /// The request comes from a web page of another origin.
+    /// The request comes from a web page of another origin, which `allowed_origins` does not list.
     CrossOrigin = 403, "cross_origin", "Cross-origin requests are not allowed",
-        "Call the API from your server, or from a page of the same origin";
+        "Add the page's origin to `allowed_origins`, or call the API from your server";
     /// No endpoint exists at the requested URL path.
     NoSuchRoute = 404, "no_such_route", "There is nothing at this path",
         "Check the path against the [HTTP API](../using/http-api.md); keys with slashes are under `/v1/kv/`";
@@ -348,9 +348,9 @@ codes! {
     /// The write may or may not have been applied.
     OutcomeUnknown = 504, "outcome_unknown", "The outcome is unknown",
         "Send the write again with the same `Idempotency-Key`, or read the data to see whether it was applied";
-    /// The storage quota is reached, or the disks are nearly full.
+    /// The storage quota or the quota of a prefix is reached, or the disks are nearly full.
     StorageFull = 507, "storage_full", "The storage is full",
-        "Delete keys and compact the history, or enlarge the disk or the quota; see [BalsaDiskFilling](../runbook.md#balsadiskfilling)";
+        "For a prefix, delete keys or raise [its quota](../operating/teams.md). Otherwise, delete keys and compact the history, or enlarge the disk or the quota; see [BalsaDiskFilling](../runbook.md#balsadiskfilling)";
 }
 
 #[cfg(test)]
