@@ -202,7 +202,7 @@ securityContext:
 # delayed
 terminationGracePeriodSeconds: 300
 # -- How long a Pod must be ready before a rolling update continues. The delay lets DNS caches drop the Pod's old address, which
-# would otherwise cost clients a second. CoreDNS caches for 5 s by default, and for 30 s in kubeadm clusters. Kubernetes before
+# would otherwise cost clients a second. CoreDNS caches for 5 s by default, and for 30 s in older kubeadm clusters. Kubernetes before
 # 1.34 ignores this value, so the next Pod delays its own shutdown instead, by up to one minute
 minReadySeconds: 10
 

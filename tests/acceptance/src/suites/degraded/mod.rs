@@ -34,7 +34,7 @@ const LIMITS: [[&str; 2]; 6] = [
     ["--log-margin-bytes", "9MiB"],
     ["--log-hold-bytes", "64MiB"],
 ];
-/// The bound of `docs/operating/sizing.md` for these limits: a small store, the retained log, writes in
+/// The bound of `docs/reference/sizing.md` for these limits: a small store, the retained log, writes in
 /// flight, the history index, unread responses and watch events.
 const MEMORY_BYTES_MAX: u64 = (103 + 64 + 72 + 16 + 288 + 192) << 20;
 /// The time to live of every lease.
