@@ -147,8 +147,9 @@ impl fmt::Display for Recovery {
             None => write!(
                 f,
                 "Nothing was done. Recover the survivor whose last entry has the highest term, then index, and \
-                 only if no quorum can come back: writes that only the other members have will be lost. Add \
-                 --yes to do it."
+                 only if no quorum can come back: writes that only the other members have will be lost. \
+                 Volumes that were restored from snapshots always need a recovery, or they would issue revisions \
+                 and fencing tokens again. Add --yes to do it."
             ),
         }
     }
