@@ -197,7 +197,8 @@ impl Undo<'_> {
         let RevertAnswer { put, deleted, writes, .. } = plan;
         let writes = writes.unwrap_or_default();
         if has_target && writes > 0 && !(put.is_empty() && deleted.is_empty()) {
-            output.note(&format!("this reverts {writes} later writes, whoever made them"));
+            let (noun, pronoun) = if writes == 1 { ("write", "it") } else { ("writes", "them") };
+            output.note(&format!("this reverts {writes} later {noun}, whoever made {pronoun}"));
         }
         if dry_run {
             print_planned(output, put.iter().map(String::as_str), deleted.iter().map(String::as_str));
