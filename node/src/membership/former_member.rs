@@ -226,7 +226,8 @@ async fn compare_as_member(
             is_conclusive = undecided.is_empty();
             addresses_of(&undecided, &status.former_addresses, &settings.initial_peers)
         } else {
-            &peer_addresses(own).collect() - &Addresses::former(dir)
+            let former = Addresses::former(dir);
+            peer_addresses(own).filter(|address| !former.contains(address)).collect()
         };
 
         for response in call_peers(settings, peers, &request).await {
