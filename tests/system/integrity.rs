@@ -101,6 +101,16 @@ async fn replace_slot_2(cluster: &mut Cluster, id: &str) -> Outcome<()> {
     cluster.wait_for_voters(0, 3).await.map(drop)
 }
 
+/// Stops and removes the member in slot 2, and returns its ID.
+async fn remove_slot_2(cluster: &mut Cluster) -> Outcome<String> {
+    cluster.wait_until_ready(2).await?;
+    let id = cluster.identity(2).await?;
+    stop(cluster, 2).await?;
+    cluster.remove(0, &id).await?;
+    cluster.wait_for_voters(0, 2).await?;
+    Ok(id)
+}
+
 /// Restarts an initial member at another peer address, and waits until node 2 knows that address.
 async fn move_member(cluster: &mut Cluster, node: usize) -> Outcome<()> {
     let old = format!("{node}={}", cluster.argument(node, "--peer-listen")?);
@@ -402,6 +412,51 @@ async fn diverged_data_is_found_if_the_join_finishes_before_the_first_exchange()
         assert!(!findings.iter().any(|it| it.sentence.contains("a former member")), "{findings:#?}");
         stop(&mut cluster, 2).await?;
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn diverged_data_survives_a_second_removal_before_its_comparison() -> Outcome<()> {
+    let mut cluster = Cluster::start(3, &[SHORT_LOG, ["--voter-wait-ms", "500"]].concat()).await?;
+    let id = cluster.identity(2).await?;
+    fork(&mut cluster, "only").await?;
+    cluster.wait_until_ready(1).await?;
+    cluster.remove(0, &id).await?;
+    cluster.release_logs().await?;
+
+    // The node rejoins from a snapshot, and is removed again, while its old data is out of sight.
+    cluster.repair(2, "set-aside", &["--yes"]).await?;
+    let name = cluster.set_aside(2)?.remove(0);
+    let data = cluster.process(2).spec().data.clone();
+    let hidden = data.with_file_name("hidden");
+    std::fs::rename(data.join(&name), &hidden).unwrap();
+    cluster.restart(2)?;
+    cluster.wait_for_voters(0, 3).await?;
+    remove_slot_2(&mut cluster).await?;
+    std::fs::rename(&hidden, data.join(&name)).unwrap();
+
+    cluster.restart(2)?;
+    let found = finding(&cluster, 0, "set its old data aside").await?;
+    assert!(found.sentence.contains(&name.replace("removed-", "/diverged-")), "{found:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_that_the_members_have_confirmed_is_replaced_at_the_next_removal() -> Outcome<()> {
+    let mut cluster = Cluster::start(3, &SHORT_LOG).await?;
+    let first = remove_slot_2(&mut cluster).await?;
+    // The node rejoins from a snapshot, so its own history cannot confirm the old data.
+    cluster.release_logs().await?;
+    cluster.restart(2)?;
+    cluster.wait_for_voters(0, 3).await?;
+
+    let record = cluster.process(2).spec().data.join(format!("removed-{first:0>16}/compared"));
+    eventually("the comparison", WAIT_TIMEOUT, async || Ok(record.exists().then_some(()))).await?;
+
+    let second = remove_slot_2(&mut cluster).await?;
+    cluster.restart(2)?;
+    cluster.wait_for_voters(0, 3).await?;
+    assert_eq!(cluster.set_aside(2)?, [format!("removed-{second:0>16}")]);
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 //! data/identity.json        (removed) ──copied──▶ data/removed-ID/identity.json
 //! data/log, data/state, …   ────────────moved───▶ data/removed-ID/…
 //! data/identity.json        replaced by a new identity that joins, and never bootstraps a cluster
-//! data/removed-OTHER        deleted, if the newer copy has all of its history
+//! data/removed-OTHER        deleted, if the cluster is known to have all of its history
 //! ```
 //! The order makes this crash-safe: the identity stays marked as removed until everything has been moved, so
 //! the next start finishes the job. The remaining members hold every acknowledged write, so the old data is
@@ -32,6 +32,8 @@ pub const PREFIX: &str = "removed-";
 pub const DIVERGED_PREFIX: &str = "diverged-";
 /// Name of the store's subdirectory.
 const STATE: &str = "state";
+/// Name of the empty file in a removed member's directory which records that the cluster has its history.
+const COMPARED: &str = "compared";
 
 /// Moves the data of the member `removed` into a subdirectory, and returns the new identity under which the
 /// node rejoins.
@@ -55,8 +57,9 @@ pub fn set_aside(dir: &DiskDir, removed: &Identity, new_id: u64) -> Result<Ident
     Ok(own)
 }
 
-/// Deletes the data of earlier removed members, unless its history contradicts or exceeds that in
-/// `newest_path`.
+/// Deletes the data of earlier removed members that is known to be redundant: the data in `newest_path`
+/// includes its history, or the members have confirmed it. Data without a history of this cluster cannot be
+/// compared, and is deleted too.
 fn delete_older_copies(
     dir: &DiskDir,
     newest_path: &Path,
@@ -66,10 +69,11 @@ fn delete_older_copies(
     let newest = history(newest_path).map(|(_, history)| history).unwrap_or_default();
 
     for older in list(dir, PREFIX)?.into_iter().filter(|older| older.as_path() != newest_path) {
+        let is_compared = dir.disk.exists(&older.join(COMPARED))?;
         match history(&older) {
             Some((node, history)) if history.contradicts(&newest) => keep_as_diverged(dir, node)?,
-            // The node has not caught up since, so this copy may still turn out to have diverged.
-            Some((_, history)) if history.last() > newest.last() => {}
+            // This copy may still turn out to have diverged.
+            Some((_, history)) if !is_compared && !newest.includes(&history) => {}
             _ => dir.disk.remove_dir_all(&older)?,
         }
     }
@@ -111,11 +115,20 @@ pub fn has_removed(dir: &DiskDir) -> io::Result<bool> {
     Ok(!list(dir, PREFIX)?.is_empty())
 }
 
-/// Returns the ID and the history of the removed member of `cluster` with the newest data that the directory
-/// keeps, if any.
-pub fn find_removed(dir: &DiskDir, cluster: ClusterId) -> Option<(NodeId, CommitHistory)> {
-    let kept = list(dir, PREFIX).ok()?;
-    kept.iter().filter_map(|path| history_in(dir, path, cluster)).max_by_key(|(_, history)| history.last())
+/// Returns the ID and the history of each removed member of `cluster` whose data the directory keeps.
+pub fn list_removed(dir: &DiskDir, cluster: ClusterId) -> Vec<(NodeId, CommitHistory)> {
+    let kept = list(dir, PREFIX).unwrap_or_default();
+    kept.iter().filter_map(|path| history_in(dir, path, cluster)).collect()
+}
+
+/// Records that no member contradicts the data of the removed member `node`, so that a newer copy may replace
+/// it. The record is not synced, because losing it only keeps the data for longer.
+pub fn record_comparison(dir: &DiskDir, node: NodeId) -> io::Result<()> {
+    let path = subdirectory(dir, PREFIX, node).join(COMPARED);
+    if !dir.disk.exists(&path)? {
+        dir.disk.create(&path)?;
+    }
+    Ok(())
 }
 
 /// Returns the readable identities of all former members whose data the directory keeps.
@@ -199,7 +212,8 @@ mod tests {
     use balsa_engine::evidence::Mark;
     use balsa_engine::status::ClusterId;
     use balsa_log::{Disk, RealDisk};
-    use balsa_raft::{EntryId, Index, Term};
+    use balsa_raft::{Entry, EntryId, EntryKind, Index, Term};
+    use bytes::Bytes;
     use std::fs;
     use std::sync::Arc;
 
@@ -246,21 +260,55 @@ mod tests {
         }
     }
 
+    /// Returns the history of a log in which one leader has written the entries 1 to `last` in term 2.
+    fn replayed(last: u64) -> CommitHistory {
+        let mut history = CommitHistory::default();
+        for index in 1..=last {
+            let stamp = Bytes::from_static(&[7; 8]);
+            history.add_entry(&Entry {
+                index: Index(index),
+                term: Term(2),
+                kind: EntryKind::Noop,
+                data: stamp,
+            });
+        }
+        history
+    }
+
+    fn installed(term: u64, index: u64) -> CommitHistory {
+        let mut history = CommitHistory::default();
+        history.add_snapshot(EntryId { term: Term(term), index: Index(index) });
+        history
+    }
+
     #[test]
-    fn an_older_copy_is_deleted_only_if_the_newer_one_has_its_history() {
-        for (newer_term, newer_index, expected) in
-            [(2, 9, None), (2, 3, Some(PREFIX)), (3, 5, Some(DIVERGED_PREFIX))]
-        {
+    fn an_older_copy_is_deleted_only_if_the_cluster_is_known_to_have_its_history() {
+        for (case, newer, is_compared, expected) in [
+            ("included", replayed(9), false, None),
+            ("not caught up", replayed(3), false, Some(PREFIX)),
+            ("gap", installed(3, 9), false, Some(PREFIX)),
+            ("gap, but compared", installed(3, 9), true, None),
+            ("contradicted", installed(3, 5), false, Some(DIVERGED_PREFIX)),
+            ("contradicted after the comparison", installed(3, 5), true, Some(DIVERGED_PREFIX)),
+        ] {
             let home = tempfile::tempdir().unwrap();
             let folder = DiskDir { disk: Arc::new(RealDisk), path: home.path().into() };
-            for (node, term, index) in [(0xa, 2, 5), (0xb, newer_term, newer_index)] {
+            let remove = |node, history| {
                 let mut mark = Mark::default();
-                mark.history.add_snapshot(EntryId { term: Term(term), index: Index(index) });
+                mark.history = history;
                 MarkFile::open(&folder, LogIdentity { cluster: 7, node }).0.write(mark).unwrap();
                 set_aside(&folder, &removed(node), 1).unwrap();
+            };
+
+            remove(0xa, replayed(5));
+            if is_compared {
+                record_comparison(&folder, NodeId(0xa)).unwrap();
             }
+            remove(0xb, newer);
+
             let names = names(home.path());
-            assert_eq!(names.iter().find_map(|name| name.strip_suffix("000000000000000a")), expected);
+            let prefix = names.iter().find_map(|name| name.strip_suffix("000000000000000a"));
+            assert_eq!(prefix, expected, "{case}");
         }
     }
 

@@ -15,11 +15,11 @@ use crate::data_dir::identity::{self, Identity};
 use crate::data_dir::set_aside;
 use crate::shell::Handle;
 use balsa_engine::evidence::{CommitHistory, DivergedData};
-use balsa_engine::status::{ClusterId, MemberStatus, Phase, Status};
+use balsa_engine::status::{ClusterId, MemberStatus, Status};
 use balsa_log::DiskDir;
 use balsa_peer::{Inbound, call_control};
-use balsa_raft::NodeId;
 use balsa_raft::quorum::majority_size;
+use balsa_raft::{Index, NodeId};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
@@ -32,8 +32,6 @@ use tokio::time::{sleep, timeout};
 
 /// The interval between a former member's requests.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The interval to which the requests slow down once the node is a member again.
-const INTERVAL_MAX: Duration = Duration::from_secs(16);
 /// The longest report that a member accepts, in bytes. A path and an address fit.
 const REPORT_BYTES_MAX: usize = 8 << 10;
 
@@ -179,16 +177,17 @@ async fn compare_before_join(
 
     let peers = kept.iter().flat_map(peer_addresses).collect();
     for response in exchange(dir, own, settings, peers).await {
-        if let Some((node, old)) = set_aside::find_removed(dir, ClusterId(response.cluster))
-            && response.contradicts(&old)
-        {
-            keep_as_diverged(dir, node, found_diverged);
+        for (node, old) in set_aside::list_removed(dir, ClusterId(response.cluster)) {
+            if response.contradicts(&old) {
+                keep_as_diverged(dir, node, found_diverged);
+            }
         }
     }
 }
 
 /// Requests the other members' histories until the comparison is conclusive: either no removed member's data
-/// is left to compare, or every history reaches the end of that data without contradicting it.
+/// is left to compare, or every history reaches the end of that data without contradicting it. Only that result
+/// allows the data to be deleted later.
 ///
 /// One consistent history is not enough. A member that lags may not have reached the fork yet, and one that
 /// has installed a snapshot may have a gap there.
@@ -203,26 +202,22 @@ async fn compare_as_member(
     // A member shows its diverged data in a notice of its own, so the request does not report it again.
     let request = Request::FormerMember { cluster: Some(cluster.0), node: own.node.0, diverged: None };
     let mut histories = BTreeMap::new();
-    let mut interval = INTERVAL;
 
     // A read error looks like missing data, so only a successful listing ends the comparison.
     while set_aside::has_removed(dir).unwrap_or(true) {
-        let Some((node, old)) = set_aside::find_removed(dir, cluster) else {
-            sleep(INTERVAL_MAX).await;
+        let copies = set_aside::list_removed(dir, cluster);
+        let Some(end) = copies.iter().map(|(_, old)| old.last().index).max() else {
+            sleep(INTERVAL).await;
             continue;
         };
 
+        // Until the log lists this node, its membership is older than the one in the join response. A node
+        // that has been removed again can still find a fork, but no longer knows all members.
         let status = handle.status();
-        if status.phase == Phase::Removed {
-            // The node no longer learns the membership. It compares the data again when it rejoins.
-            return;
-        }
-
-        // Until the log lists this node, its membership is older than the one in the join response.
         let is_listed = status.members.iter().any(|member| member.id == own.node);
         let mut is_conclusive = false;
         let peers = if is_listed {
-            let undecided = undecided_members(&status, own.node, &histories, &old);
+            let undecided = undecided_members(&status, own.node, &histories, end);
             is_conclusive = undecided.is_empty();
             addresses_of(&undecided, &status.former_addresses, &settings.initial_peers)
         } else {
@@ -240,26 +235,29 @@ async fn compare_as_member(
             histories.insert(own.node, history);
         }
 
-        if histories.values().any(|history| history.contradicts(&old)) {
-            keep_as_diverged(dir, node, found_diverged);
+        let is_contradicted = |old| histories.values().any(|history| history.contradicts(old));
+        if let Some((node, _)) = copies.iter().find(|(_, old)| is_contradicted(old)) {
+            keep_as_diverged(dir, *node, found_diverged);
         } else if is_conclusive {
+            for (node, _) in &copies {
+                record_comparison(dir, *node);
+            }
             return;
         }
-        sleep(interval).await;
-        interval = INTERVAL_MAX.min(2 * interval);
+        sleep(INTERVAL).await;
     }
 }
 
-/// Returns the other members whose history is unknown, or ends before `old` does. A history only grows at its
-/// end, so one that has reached the end of `old` without contradicting it never will.
+/// Returns the other members whose history is unknown, or has not reached the index `end` of the set-aside
+/// data. A history only grows at its end, so one that has reached `end` without a contradiction stays
+/// consistent.
 fn undecided_members<'a>(
     status: &'a Status,
     own: NodeId,
     histories: &BTreeMap<NodeId, CommitHistory>,
-    old: &CommitHistory,
+    end: Index,
 ) -> Vec<&'a MemberStatus> {
-    let is_undecided =
-        |id: NodeId| histories.get(&id).is_none_or(|history| history.last().index < old.last().index);
+    let is_undecided = |id: NodeId| histories.get(&id).is_none_or(|history| history.last().index < end);
     status.members.iter().filter(|member| member.id != own && is_undecided(member.id)).collect()
 }
 
@@ -284,6 +282,14 @@ fn keep_as_diverged(dir: &DiskDir, node: NodeId, found_diverged: &Notify) {
     }
     // The directory may have been renamed even if a later step has failed.
     found_diverged.notify_one();
+}
+
+/// Records that the cluster has the history of the removed member `node`. After a failure, the data is kept,
+/// and the next start compares it again.
+fn record_comparison(dir: &DiskDir, node: NodeId) {
+    if let Err(error) = set_aside::record_comparison(dir, node) {
+        tracing::warn!(%error, %node, "cannot record that the data of a removed member agrees with the cluster");
+    }
 }
 
 /// Resolves if a member contradicts the data of this node, which was removed while it was running.

@@ -72,6 +72,17 @@ impl CommitHistory {
         false
     }
 
+    /// Returns whether this history proves that its log has all entries of `other`. By log matching (Raft
+    /// thesis 3.5), it does if it has the last of them from the same leader. A snapshot leaves a gap, so two
+    /// histories may be consistent although neither includes the other.
+    pub fn includes(&self, other: &CommitHistory) -> bool {
+        let Some(end) = other.ranges.last() else { return true };
+        let Some(own) = self.ranges.iter().find(|range| range.term == end.term) else { return false };
+
+        let has_same_leader = own.stamp.is_some() && own.stamp == end.stamp;
+        has_same_leader && own.last >= end.last
+    }
+
     fn add(&mut self, EntryId { term, index }: EntryId, stamp: Option<u64>) {
         // A restarted node applies entries again that its mark already records.
         let last = self.last();
@@ -111,6 +122,32 @@ mod tests {
         let mut history = CommitHistory::default();
         entries.into_iter().for_each(|entry| history.add_entry(entry));
         history
+    }
+
+    #[test]
+    fn a_history_includes_another_only_if_it_has_its_last_entry_from_the_same_leader() {
+        let led_by = |stamp, lengths: &[u64]| {
+            let mut log = Vec::new();
+            extend(&mut log, lengths, stamp);
+            history(&log)
+        };
+        let installed = |term, index| {
+            let mut history = CommitHistory::default();
+            history.add_snapshot(EntryId { term: Term(term), index: Index(index) });
+            history
+        };
+
+        for (case, newer, older, expected) in [
+            ("equal", led_by(7, &[2, 3]), led_by(7, &[2, 3]), true),
+            ("longer", led_by(7, &[2, 4, 1]), led_by(7, &[2, 3]), true),
+            ("empty", led_by(7, &[2]), CommitHistory::default(), true),
+            ("shorter", led_by(7, &[2, 2]), led_by(7, &[2, 3]), false),
+            ("another leader", led_by(8, &[2, 3]), led_by(7, &[2, 3]), false),
+            ("gap", installed(3, 9), led_by(7, &[2, 3]), false),
+            ("unknown leaders", installed(2, 9), installed(2, 5), false),
+        ] {
+            assert_eq!(newer.includes(&older), expected, "{case}");
+        }
     }
 
     fn range(term: u64, first: u64, last: u64) -> TermRange {
