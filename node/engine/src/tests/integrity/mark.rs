@@ -57,6 +57,14 @@ fn a_changed_mark_is_written_once_a_second_or_on_request() {
     }
 }
 
+#[test]
+fn a_restarted_node_reports_its_mark_before_it_has_written_another() {
+    let raft = core(2, None, &[2, 2]);
+    let mark = Mark::of(&raft, history(&[2]), false);
+    let engine: Engine<Numbers> = Engine::new(config(), raft, clock(), LeaderHints::default(), Some(mark));
+    assert_eq!(engine.state_report(OTHER).kept, 2);
+}
+
 /// Under load, some log write is always unfinished, so a mark that was replaced would never be written.
 #[test]
 fn a_mark_waits_only_for_the_log_writes_before_it() {
