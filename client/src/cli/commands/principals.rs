@@ -25,7 +25,7 @@ pub(super) async fn list(client: &Client, output: &Output) -> Result<(), CliErro
     if let Some(anybody) = anybody.filter(|anybody| !anybody.allow.is_empty()) {
         output.note(&format!(
             "warning: `anonymous` is not an ordinary role: anybody who can connect, without any credentials, has its permissions ({}). \
-             `balsa role delete anonymous` removes them",
+             Once the nodes have a cluster key, `balsa role delete anonymous` removes them",
             output.escaped(&permissions(anybody))
         ));
     }

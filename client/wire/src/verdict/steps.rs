@@ -86,8 +86,8 @@ fn steps_to_diagnose(member: &Member, platform: Platform<'_>) -> Vec<Step> {
     let machine = member.client_address.rsplit_once(':').map_or("", |(machine, _)| machine);
     if matches!(machine, "127.0.0.1" | "localhost" | "[::1]") {
         let text = format!(
-            "Check whether the node at {} is among those that run on this machine. If not, start it again with its data \
-             directory:",
+            "If the node at {} has stopped, start it again with its data directory. This lists the nodes that run on \
+             this machine:",
             member.client_address
         );
         return vec![step(text, "pgrep -fa 'balsa-node serve'")];
