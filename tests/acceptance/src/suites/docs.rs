@@ -23,6 +23,7 @@ curl() {
   case "$*" in
     *v1/watch*) command curl -sS --fail-with-body --max-time 1 "$@" || [ $? = 28 ] ;;
     -f*) command curl -sS "$@" ;;
+    -w*) command curl -sS --fail-with-body --max-time 20 "$@" ;;
     *) command curl -sS --fail-with-body --max-time 20 "$@" && echo ;;
   esac
 }
