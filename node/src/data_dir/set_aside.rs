@@ -58,8 +58,7 @@ pub fn set_aside(dir: &DiskDir, removed: &Identity, new_id: u64) -> Result<Ident
 }
 
 /// Deletes the data of earlier removed members that is known to be redundant: the data in `newest_path`
-/// includes its history, or the members have confirmed it. Data without a history of this cluster cannot be
-/// compared, and is deleted too.
+/// includes its history, or the members have confirmed it.
 fn delete_older_copies(
     dir: &DiskDir,
     newest_path: &Path,
@@ -69,12 +68,19 @@ fn delete_older_copies(
     let newest = history(newest_path).map(|(_, history)| history).unwrap_or_default();
 
     for older in list(dir, PREFIX)?.into_iter().filter(|older| older.as_path() != newest_path) {
-        let is_compared = dir.disk.exists(&older.join(COMPARED))?;
-        match history(&older) {
-            Some((node, history)) if history.contradicts(&newest) => keep_as_diverged(dir, node)?,
-            // This copy may still turn out to have diverged.
-            Some((_, history)) if !is_compared && !newest.includes(&history) => {}
-            _ => dir.disk.remove_dir_all(&older)?,
+        let is_redundant = match history(&older) {
+            Some((node, history)) if history.contradicts(&newest) => {
+                keep_as_diverged(dir, node)?;
+                continue;
+            }
+            Some((_, history)) => newest.includes(&history) || dir.disk.exists(&older.join(COMPARED))?,
+            // A mark that is unreadable, or of another cluster, proves nothing. Data without any mark, as
+            // from a release before 0.5.0, could never be compared.
+            None => !dir.disk.exists(&older.join(MARK_FILE))?,
+        };
+
+        if is_redundant {
+            dir.disk.remove_dir_all(&older)?;
         }
     }
     Ok(dir.disk.sync_dir(&dir.path)?)
@@ -121,8 +127,8 @@ pub fn list_removed(dir: &DiskDir, cluster: ClusterId) -> Vec<(NodeId, CommitHis
     kept.iter().filter_map(|path| history_in(dir, path, cluster)).collect()
 }
 
-/// Records that no member contradicts the data of the removed member `node`, so that a newer copy may replace
-/// it. The record is not synced, because losing it only keeps the data for longer.
+/// Records that the members have confirmed the data of the removed member `node`, so that a newer copy may
+/// replace it. The record is not synced, because losing it only keeps the data for longer.
 pub fn record_comparison(dir: &DiskDir, node: NodeId) -> io::Result<()> {
     let path = subdirectory(dir, PREFIX, node).join(COMPARED);
     if !dir.disk.exists(&path)? {
@@ -309,6 +315,23 @@ mod tests {
             let names = names(home.path());
             let prefix = names.iter().find_map(|name| name.strip_suffix("000000000000000a"));
             assert_eq!(prefix, expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn an_older_copy_is_kept_if_its_mark_is_damaged_or_of_another_cluster() {
+        for (cluster, is_damaged) in [(7, true), (8, false)] {
+            let home = tempfile::tempdir().unwrap();
+            let folder = DiskDir { disk: Arc::new(RealDisk), path: home.path().into() };
+            MarkFile::open(&folder, LogIdentity { cluster, node: 0xa }).0.write(Mark::default()).unwrap();
+            if is_damaged {
+                fs::write(home.path().join(MARK_FILE), "damaged").unwrap();
+            }
+
+            for node in [0xa, 0xb] {
+                set_aside(&folder, &removed(node), 1).unwrap();
+            }
+            assert!(home.path().join("removed-000000000000000a").exists(), "cluster {cluster}");
         }
     }
 

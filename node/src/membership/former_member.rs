@@ -239,8 +239,11 @@ async fn compare_as_member(
         if let Some((node, _)) = copies.iter().find(|(_, old)| is_contradicted(old)) {
             keep_as_diverged(dir, *node, found_diverged);
         } else if is_conclusive {
-            for (node, _) in &copies {
-                record_comparison(dir, *node);
+            // If every history has a gap at the end of a copy, nothing confirms that copy, and it stays.
+            for (node, old) in &copies {
+                if histories.values().any(|history| history.covers(old)) {
+                    record_comparison(dir, *node);
+                }
             }
             return;
         }

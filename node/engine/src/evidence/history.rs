@@ -72,15 +72,19 @@ impl CommitHistory {
         false
     }
 
-    /// Returns whether this history proves that its log has all entries of `other`. By log matching (Raft
-    /// thesis 3.5), it does if it has the last of them from the same leader. A snapshot leaves a gap, so two
-    /// histories may be consistent although neither includes the other.
+    /// Returns whether this history has the term in which `other` ends, up to the last index of `other`. A
+    /// snapshot leaves a gap, so two histories may be consistent although neither covers the other.
+    pub fn covers(&self, other: &CommitHistory) -> bool {
+        let Some(end) = other.ranges.last() else { return true };
+        self.ranges.iter().any(|own| own.term == end.term && own.last >= end.last)
+    }
+
+    /// Returns whether this history alone proves that its log has all entries of `other`. By log matching
+    /// (Raft thesis 3.5), it does if it [covers](Self::covers) `other` with entries from the same leader.
     pub fn includes(&self, other: &CommitHistory) -> bool {
         let Some(end) = other.ranges.last() else { return true };
-        let Some(own) = self.ranges.iter().find(|range| range.term == end.term) else { return false };
-
-        let has_same_leader = own.stamp.is_some() && own.stamp == end.stamp;
-        has_same_leader && own.last >= end.last
+        let has_same_leader = |own: &TermRange| own.term == end.term && own.stamp == end.stamp;
+        self.covers(other) && end.stamp.is_some() && self.ranges.iter().any(has_same_leader)
     }
 
     fn add(&mut self, EntryId { term, index }: EntryId, stamp: Option<u64>) {
@@ -125,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_includes_another_only_if_it_has_its_last_entry_from_the_same_leader() {
+    fn a_history_covers_another_up_to_its_end_and_includes_it_if_the_leader_is_the_same() {
         let led_by = |stamp, lengths: &[u64]| {
             let mut log = Vec::new();
             extend(&mut log, lengths, stamp);
@@ -137,16 +141,16 @@ mod tests {
             history
         };
 
-        for (case, newer, older, expected) in [
-            ("equal", led_by(7, &[2, 3]), led_by(7, &[2, 3]), true),
-            ("longer", led_by(7, &[2, 4, 1]), led_by(7, &[2, 3]), true),
-            ("empty", led_by(7, &[2]), CommitHistory::default(), true),
-            ("shorter", led_by(7, &[2, 2]), led_by(7, &[2, 3]), false),
-            ("another leader", led_by(8, &[2, 3]), led_by(7, &[2, 3]), false),
-            ("gap", installed(3, 9), led_by(7, &[2, 3]), false),
-            ("unknown leaders", installed(2, 9), installed(2, 5), false),
+        for (case, newer, older, covers, includes) in [
+            ("equal", led_by(7, &[2, 3]), led_by(7, &[2, 3]), true, true),
+            ("longer", led_by(7, &[2, 4, 1]), led_by(7, &[2, 3]), true, true),
+            ("empty", led_by(7, &[2]), CommitHistory::default(), true, true),
+            ("shorter", led_by(7, &[2, 2]), led_by(7, &[2, 3]), false, false),
+            ("another leader", led_by(8, &[2, 3]), led_by(7, &[2, 3]), true, false),
+            ("gap", installed(3, 9), led_by(7, &[2, 3]), false, false),
+            ("unknown leaders", installed(2, 9), installed(2, 5), true, false),
         ] {
-            assert_eq!(newer.includes(&older), expected, "{case}");
+            assert_eq!((newer.covers(&older), newer.includes(&older)), (covers, includes), "{case}");
         }
     }
 
