@@ -2,10 +2,10 @@
 //!
 //! A node's disk is *low* if its free space is below the headroom. While a quorum is not low, the leader
 //! accepts all writes, but transfers leadership if its own disk is low. If no such quorum exists, or the
-//! store has reached its quota, the leader rejects writes that need space ([`command::needs_space`]) and
+//! store has reached its quota, the leader rejects writes that need space (`command::needs_space`) and
 //! accepts those that free it. This works because the log accepts entries until half of the headroom is left.
 //!
-//! The [space policy](crate::space) drops history to prevent that condition. This module gives it the
+//! The space policy (`space.rs`) drops history to prevent that condition. This module gives it the
 //! measurements, and carries out its decisions.
 
 mod usage;

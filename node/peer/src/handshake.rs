@@ -7,7 +7,7 @@
 //! | `Balsa-Cluster`, `Balsa-From`, `Balsa-To` | the IDs of the cluster, sender and receiver, in hexadecimal |
 //! | `Balsa-Incarnation` | a counter that increases with every start of the sender, in decimal |
 //! | `Balsa-Stream` | a counter that increases with every stream that the sender opens; the newest stream wins |
-//! | `Balsa-Address`, `Balsa-Duplicate` | the sender's [`ProcessInfo`]; optional |
+//! | `Balsa-Address`, `Balsa-Duplicate` | the sender's `ProcessInfo`; optional |
 //! | `Balsa-Host`, `Balsa-Zone` | the sender's [`Location`]; optional |
 //!
 //! A rejection is a problem document with the reason in its `code` field and in the `Balsa-Refused` header. A

@@ -6,7 +6,7 @@
 //!
 //! Invariant: at most one stream per node and lane delivers frames. A newer stream, ordered by incarnation
 //! and then by stream number, cancels the older one and waits for it to stop. The exception is a process at
-//! another address, which is a [duplicate](super::duplicate) for as long as the first one is connected.
+//! another address, which is a duplicate for as long as the first one is connected.
 
 use super::LaneKind;
 use super::frame::FrameError;
