@@ -5,7 +5,7 @@
 //! store has reached its quota, the leader rejects writes that need space (`command::needs_space`) and
 //! accepts those that free it. This works because the log accepts entries until half of the headroom is left.
 //!
-//! The space policy (`space.rs`) drops history to prevent that condition. This module gives it the
+//! The space policy (`space/`) drops history to prevent that condition. This module gives it the
 //! measurements, and carries out its decisions.
 
 mod usage;
