@@ -15,9 +15,9 @@ use crate::pace::Pace;
 use balsa_backup::Ancestry;
 use balsa_engine::limit::Limit;
 use balsa_engine::status::Status;
-use balsa_store::SnapshotSource;
 use balsa_store::access::ALL;
 use balsa_store::command::Permission;
+use balsa_store::{Access, SnapshotSource};
 use balsa_wire::backup::{Extensions, Header, Trailer, Writer};
 use bytes::Bytes;
 use futures_util::Stream;
@@ -56,17 +56,18 @@ impl RequestContext {
         self.authorize(Permission::Read, ALL).await?;
         let permit = service.limiters.backups.try_acquire(self.trace.holder()).ok_or(Limit::Backups)?;
 
+        // This check only spares the store a flush for a request that will be denied.
         self.confirm_read().await?;
-        self.authorize_backup()?;
+        self.authorize_backup(self.view().access())?;
         let source = service.flush_for_backup().await?;
 
-        // The snapshot is newer than the state that was checked, and may contain the first password.
-        self.authorize_backup()?;
+        // The snapshot may contain a password that exists neither before nor after it.
+        self.authorize_backup(&source.read_access()?)?;
         service.stream_backup(source, ending, Some(permit))
     }
 
-    fn authorize_backup(&self) -> Result<(), Error> {
-        self.view_if(|caller| caller.check_backup(&self.view())).map(drop)
+    fn authorize_backup(&self, access: &Access) -> Result<(), Error> {
+        self.view_if(|caller| caller.check_backup(access)).map(drop)
     }
 }
 

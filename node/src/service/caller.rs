@@ -269,10 +269,11 @@ impl Caller {
         self.rights.check(can, over).map_err(|missing| self.denied(missing))
     }
 
-    /// Checks that the caller may take a backup. Only an administrator may have the hashes of passwords.
-    pub(super) fn check_backup(&self, view: &View) -> Result<(), AccessError> {
+    /// Checks that the caller may take a backup that contains `access`. Only an administrator may have the
+    /// hashes of passwords.
+    pub(super) fn check_backup(&self, access: &Access) -> Result<(), AccessError> {
         self.check(Permission::Read, ALL)?;
-        if view.access().users().values().all(|user| user.hash.is_empty()) {
+        if access.users().values().all(|user| user.hash.is_empty()) {
             return Ok(());
         }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::access::Token;
+use crate::access::{Access, Token};
 use crate::command::User;
 use crate::error::{FailureKind, RowStoreError, StoreError};
 use crate::format::durable::Durable;
@@ -108,6 +108,11 @@ impl SnapshotSource {
     /// Returns the number of keys in the snapshot.
     pub fn live_keys(&self) -> u64 {
         self.live_keys
+    }
+
+    /// Reads the roles, tokens and users in the snapshot.
+    pub fn read_access(&self) -> Result<Access, StoreError> {
+        Access::open(&*self.row_store)
     }
 
     /// Returns the next chunk, or `None` after the last. A chunk exceeds `bytes_max` only if a single row

@@ -8,8 +8,8 @@ use crate::client::TestResponse;
 use crate::server::{EngineMode, Setup, eventually};
 use balsa_engine::status::SpaceStatus;
 use balsa_store::command::{
-    AcquireLock, GrantLease, Operation, PrefixRule, Put, PutPrefixRule, PutRole, PutUser, Reply,
-    SetFeatureLevel, User, lease_of_id,
+    AcquireLock, Caller, Command, GrantLease, Operation, PrefixRule, Put, PutPrefixRule, PutRole, PutUser,
+    Reply, SetFeatureLevel, User, lease_of_id,
 };
 use balsa_store::{FEATURE_LEVEL, StoreConfig};
 use serde_json::{Value, json};
@@ -494,6 +494,26 @@ async fn a_backup_needs_admin_if_the_first_password_arrives_before_its_snapshot(
     let (response, ()) = tokio::join!(send(&node, &web, "GET /v1/backup"), add_password);
 
     assert_eq!(response.status, 403);
+}
+
+#[tokio::test]
+async fn a_backup_needs_admin_if_only_its_snapshot_has_a_password() {
+    let node = start().await;
+    let web = sign_in(&node, "web", ALL_BUT_ADMIN).await;
+    let put_user = |user| {
+        let caller = Some(Caller { name: "root".to_owned(), ..Caller::default() });
+        let put = PutUser { name: "brief".to_owned(), user, if_access: None };
+        Box::new(Command { caller, ..Command::of(Operation::PutUser(put)) })
+    };
+    node.server.set_mode(EngineMode::WritesAroundSnapshot {
+        before: put_user(Some(User { hash: "hash".to_owned(), ..User::default() })),
+        after: put_user(None),
+    });
+
+    assert_eq!(send(&node, &web, "GET /v1/backup").await.status, 403);
+
+    node.server.set_mode(EngineMode::Works);
+    assert_eq!(send(&node, &web, "GET /v1/backup").await.status, 200);
 }
 
 #[tokio::test]

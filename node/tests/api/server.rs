@@ -15,7 +15,7 @@ use balsa_node::shell::{Arrival, Handle};
 use balsa_node::watch::{Hub, HubConfig};
 use balsa_node::{etcd, http};
 use balsa_raft::{Index, NodeId, Term};
-use balsa_store::command::{Caller, Command, CommandResult, Expire, Operation, Reply, stamp};
+use balsa_store::command::{Caller, Command, CommandResult, Expire, Operation, Reply, encode, stamp};
 use balsa_store::{MemoryRows, Store, StoreConfig};
 use balsa_tls::ClientTls;
 use bytes::Bytes;
@@ -47,6 +47,8 @@ pub(crate) enum EngineMode {
     /// The fake engine returns the given reply for the next write, but applies the write only when its mode
     /// changes, like a lagging follower.
     Lags(Reply),
+    /// The fake engine applies one command just before it takes a backup's snapshot, and one just after.
+    WritesAroundSnapshot { before: Box<Command>, after: Box<Command> },
     /// The fake engine accepts requests but does not respond to them.
     Holds,
     /// The fake engine blocks on the current request, and accepts no other until its mode changes.
@@ -262,6 +264,15 @@ fn turn(engine: &Engine, mut store: Store, mut requests: mpsc::Receiver<Arrival>
             }
             (_, Arrival::Event(Event::Read { ticket, .. })) => {
                 let _ = ticket.send(Ok(()));
+            }
+            (EngineMode::WritesAroundSnapshot { before, after }, Arrival::Backup(ticket)) => {
+                store.apply(store.applied_index() + 1, &stamp(encode(&before), 1)).unwrap();
+                store.flush().unwrap();
+                let snapshot = store.begin_snapshot();
+
+                store.apply(store.applied_index() + 1, &stamp(encode(&after), 1)).unwrap();
+                store.publish();
+                let _ = ticket.send(snapshot);
             }
             (_, Arrival::Backup(ticket)) => {
                 store.flush().unwrap();
