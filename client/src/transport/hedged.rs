@@ -46,13 +46,13 @@ impl Transport {
                 let request = request.clone();
                 let left = deadline - now;
                 attempts.spawn(async move {
-                    (transport.attempt(&endpoint, &request, &WriteId::None, left, left).await, endpoint)
+                    (transport.attempt(&endpoint, &request, &WriteId::None, left, left).await, endpoint, now)
                 });
             }
 
             // Wait until an attempt ends or the next one is due. No timer is needed for the deadline, because
             // every attempt ends by then.
-            let ((attempt, response), endpoint) = tokio::select! {
+            let ((attempt, response), endpoint, began) = tokio::select! {
                 Some(Ok(ended)) = attempts.join_next() => ended,
                 () = sleep_until(next_at.into()), if now.max(next_at) < deadline => continue,
                 else => return Err(retry_state.at_deadline()),
@@ -61,8 +61,14 @@ impl Transport {
                 return Ok(response);
             }
 
-            // The attempt failed. Retry after the usual backoff, unless a newer attempt is still pending.
+            // A 401 would end the call, although the rotated token may be accepted.
             silent.take_if(|silent| *silent == endpoint);
+            if self.had_outdated_token(&attempt, began) {
+                next_at = Instant::now();
+                continue;
+            }
+
+            // The attempt failed. Retry after the usual backoff, unless a newer attempt is still pending.
             let step = retry_state.next_step(attempt, random());
             self.note_step(&endpoint, &step);
             match step {

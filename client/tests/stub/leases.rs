@@ -2,8 +2,8 @@
 
 use super::server::{Reply, Stub};
 use super::{LONG, client, session};
-use balsa_client::ExactlyOnce;
 use balsa_client::wire::problem::{Code, Outcome};
+use balsa_client::{Client, ExactlyOnce};
 use std::time::Duration;
 
 #[tokio::test]
@@ -23,4 +23,22 @@ async fn an_older_node_creates_no_counter_without_its_ttl() {
     assert_eq!(error.outcome(), Outcome::NotApplied);
     assert!(error.to_string().contains("upgrade every node"), "{error}");
     assert_eq!(stub.heads().len(), 1);
+}
+
+#[tokio::test]
+async fn a_denied_renewal_is_repeated_only_if_the_token_was_rotated() {
+    for (token, requests) in [("new", 3), ("old", 2)] {
+        let renewed = || Reply::ok(r#"{"lease":1,"ttl_ms":6000}"#);
+        let denied = Reply::problem(401, Code::Other, Some(Outcome::NotApplied));
+        let stub = Stub::start([renewed(), denied, renewed()]).await;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "old").unwrap();
+        let client = Client::builder().endpoints([stub.address()]).token_file(file.path()).build().unwrap();
+        client.keep_lease(1).await.unwrap();
+
+        std::fs::write(&file, token).unwrap();
+        let renewal = client.keep_lease(1).await;
+
+        assert_eq!((renewal.is_ok(), stub.heads().len()), (token == "new", requests), "{renewal:?}");
+    }
 }
