@@ -70,13 +70,12 @@ impl Change {
         })
     }
 
-    /// Returns the size of the new value as it is stored. For a raw value, it is rounded up to a multiple
-    /// of 3.
+    /// Returns the size of the new value as it is stored.
     pub(in crate::cli) fn value_bytes(&self) -> usize {
         let Some(put) = self.put() else { return 0 };
         match put.value {
             Some(json) => json.get().len(),
-            None => put.value_base64.map_or(0, |text| text.len() / 4 * 3),
+            None => put.value_base64.map_or(0, |text| text.trim_end_matches('=').len() * 3 / 4),
         }
     }
 }
@@ -437,6 +436,15 @@ mod tests {
         ] {
             assert_eq!(batch_sizes(&[creation("k", value_bytes_max), text()], has_bulk), [2]);
             assert_eq!(batch_sizes(&[creation("k", value_bytes_max + 1), text()], has_bulk), [1, 1]);
+        }
+    }
+
+    #[test]
+    fn the_padding_of_base64_does_not_count_towards_the_size_of_a_raw_value() {
+        for text in ["", "a", "ab", "abc", "abcd"] {
+            let item = json_item("t".to_owned(), string(text).unwrap());
+            let new = Some(Item { content_type: Some("a/b".to_owned()), ..item });
+            assert_eq!(Change { key: "t".to_owned(), old: None, new }.value_bytes(), text.len());
         }
     }
 
