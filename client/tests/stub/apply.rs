@@ -55,6 +55,13 @@ fn sizes(stub: &Stub, route: &str) -> Vec<usize> {
     bodies(stub, route).iter().map(|body| body[field].as_array().unwrap().len()).collect()
 }
 
+/// Returns a key of the file, as a listing shows it after a write at `revision`.
+fn written_key(number: usize, revision: u64) -> Value {
+    let mut item = item(&name(number), "1");
+    item["revision"] = json!(revision);
+    item
+}
+
 fn leased(mut item: Value) -> Value {
     item["lease"] = json!(7);
     item
@@ -195,20 +202,41 @@ async fn the_keys_of_an_earlier_batch_are_no_conflict() {
 
     let conflict = rejection(Code::PreconditionFailed);
     let stub = node_with_bulk([rejection(Code::TooLarge), written(6), conflict, written(9)]).await;
-    stub.route(KEYS_ONLY, [own_key()]);
+    stub.route(KEYS_ONLY, [own_key(), page(&[written_key(0, 6), written_key(1, 9)])]);
     let done = with_keys(&stub, "apply --allow batches --exclude own", 2).await;
     assert_eq!(done.code, 0, "{done:?}");
 }
 
 #[tokio::test]
+async fn a_write_between_two_batches_is_reported_unless_its_key_is_excluded() {
+    for (mut listing, changed) in [
+        (vec![written_key(0, 6), item("own", "1")], None),
+        (vec![written_key(0, 6), item("other", "1")], Some("app/other")),
+        (vec![written_key(0, 7)], Some("app/K00000")),
+        (vec![], Some("app/K00000")),
+    ] {
+        let conflict = rejection(Code::PreconditionFailed);
+        let stub = node_with_bulk([rejection(Code::TooLarge), written(6), conflict, written(9)]).await;
+        listing.push(written_key(1, 9));
+        stub.route(KEYS_ONLY, [page(&listing)]);
+
+        let done = with_keys(&stub, "apply --allow batches --exclude own", 2).await;
+
+        assert_eq!(done.code, if changed.is_some() { 3 } else { 0 }, "{done:?}");
+        assert!(changed.is_none_or(|key| done.stderr.contains(&format!("changed `{key}`"))), "{done:?}");
+    }
+}
+
+#[tokio::test]
 async fn without_bulk_writes_an_apply_looks_for_other_writes_before_and_after_its_own() {
-    let other = || page(&[item("other", "1")]);
+    let other = || page(&[written_key(0, 9), item("other", "1")]);
+    let leased_other = || leased(item("other", "1"));
     for (command, listings, revision, code, writes) in [
         ("apply", vec![other()], 9, 1, 0),
         ("apply", vec![page(&[]), other()], 9, 3, 1),
         // No revision lies between the read and the write.
         ("apply", vec![page(&[]), other()], 6, 0, 1),
-        ("apply", vec![page(&[leased(item("other", "1"))])], 9, 0, 1),
+        ("apply", vec![page(&[leased_other()]), page(&[written_key(0, 9), leased_other()])], 9, 0, 1),
         ("import", vec![other()], 9, 0, 1),
     ] {
         let stub = node_without_bulk([written(revision)]).await;
@@ -222,7 +250,7 @@ async fn without_bulk_writes_an_apply_looks_for_other_writes_before_and_after_it
 async fn a_bulk_write_is_checked_afterwards_only_if_keys_are_excluded() {
     for (command, code) in [("apply", 0), ("apply --exclude own", 3)] {
         let stub = node_with_bulk([written(9)]).await;
-        stub.route(KEYS_ONLY, [page(&[item("other", "1")])]);
+        stub.route(KEYS_ONLY, [page(&[written_key(0, 9), item("other", "1")])]);
         let done = with_keys(&stub, command, 1).await;
         assert_eq!(done.code, code, "{command}: {done:?}");
     }

@@ -313,13 +313,13 @@ impl<'a> Job<'a> {
             return Ok(());
         }
 
-        // Another write can only have happened between the read and the first batch if a revision lies there.
-        let before = revisions.ranges().first().map(|first| first.start() - 1);
-        if before.is_none_or(|before| before == self.plan.revision) {
+        // Any other write has left a gap in the revisions since the read.
+        let last = revisions.last().unwrap_or(self.plan.revision);
+        if (self.plan.revision + 1..=last).all(|revision| revisions.contains(revision)) {
             return Ok(());
         }
 
-        let why = match self.plan.first_changed_key(self.writer.client, before).await {
+        let why = match self.plan.first_key_changed_by_others(self.writer.client, revisions).await {
             Ok(None) => return Ok(()),
             Ok(Some(key)) => format!("somebody else changed `{key}` at the same time"),
             Err(error) => format!("other writes cannot be ruled out: {error}"),

@@ -13,6 +13,7 @@ use crate::cli::output::{Output, name};
 use crate::cli::requests::batch::{self, Change};
 use crate::cli::requests::keys::{self, Items, matching};
 use balsa_wire::kv::Item;
+use balsa_wire::revisions::Revisions;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -108,9 +109,40 @@ impl FilePlan {
         client: &Client,
         at: Option<u64>,
     ) -> Result<Option<String>, CliError> {
+        Ok(first_difference(&self.unleased, &self.read_unleased(client, at).await?))
+    }
+
+    /// Returns an unleased key that somebody else changed while this plan was written at the revisions `own`.
+    pub(in crate::cli) async fn first_key_changed_by_others(
+        &self,
+        client: &Client,
+        own: &Revisions,
+    ) -> Result<Option<String>, CliError> {
+        let mut before = self.unleased.clone();
+        let mut after = self.read_unleased(client, own.last()).await?;
+
+        for change in &self.changes {
+            before.remove(&change.key);
+            let is_as_written = match after.remove(&change.key) {
+                Some(revision) => own.contains(revision),
+                None => change.new.is_none(),
+            };
+            if !is_as_written {
+                return Ok(Some(change.key.clone()));
+            }
+        }
+        Ok(first_difference(&before, &after))
+    }
+
+    /// Reads the counterpart of [`FilePlan::unleased`], at a revision or now.
+    async fn read_unleased(
+        &self,
+        client: &Client,
+        at: Option<u64>,
+    ) -> Result<BTreeMap<String, u64>, CliError> {
         // Revision 0 cannot be requested, but the store was empty then.
         if at == Some(0) {
-            return Ok(self.unleased.keys().next().cloned());
+            return Ok(BTreeMap::new());
         }
 
         let mut range = client.range().prefix(&self.prefix).keys_only();
@@ -119,10 +151,7 @@ impl FilePlan {
         }
         let is_compared = |item: &Item| item.lease.is_none() && !self.excluded.covers_key(&item.key);
         let items = range.await?.into_iter().filter(is_compared);
-        let now = BTreeMap::from_iter(items.map(|item| (item.key, item.revision)));
-
-        let then = &self.unleased;
-        Ok(then.keys().chain(now.keys()).find(|key| then.get(*key) != now.get(*key)).cloned())
+        Ok(items.map(|item| (item.key, item.revision)).collect())
     }
 
     /// Fails unless the keys are those of the revision at which the differences were reviewed.
@@ -178,6 +207,11 @@ impl FilePlan {
             ));
         }
     }
+}
+
+/// Returns a key whose revision differs between two listings, or that only one of them has.
+fn first_difference(then: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> Option<String> {
+    then.keys().chain(now.keys()).find(|key| then.get(*key) != now.get(*key)).cloned()
 }
 
 /// Returns the items that the file's entries become, and the keys that are left alone because of a lease.
