@@ -97,7 +97,9 @@ impl Storage {
     /// As leader, returns the reason for rejecting a command if it needs disk space that the cluster lacks.
     pub(crate) fn reason_to_reject(&self, command: &[u8]) -> Option<String> {
         let full = self.full_reason.as_ref().filter(|_| command::needs_space(command))?;
-        Some(format!("{full}. Deletes still work, unless they return the previous values"))
+        Some(format!(
+            "{full}. Until the disks are full, deletes still work, unless they return the previous values"
+        ))
     }
 
     /// Returns the size at which the store reaches its quota, or its disk is nearly full.
