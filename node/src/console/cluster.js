@@ -50,7 +50,7 @@ function Chart({ title, unit, digits, lines, times, at, onAt }) {
   const plot = useRef(null);
   const last = times.length - 1, range = Math.max(last, 60), ago = span(range * 1_000);
   const most = Math.max(...lines.flatMap(line => line.values.map(value => value ?? 0)), 0) * 1.12 || 1;
-  const label = (/** @type {number | null | undefined} */ value) => value == null ? 'none' : value.toLocaleString('en', { minimumFractionDigits: digits, maximumFractionDigits: digits }) + unit;
+  const label = (/** @type {number | null | undefined} */ value) => value == null ? '–' : value.toLocaleString('en', { minimumFractionDigits: digits, maximumFractionDigits: digits }) + unit;
   const draw = (/** @type {(number | null)[]} */ values) => values.map((value, x) => value == null ? '' : `${x && values[x - 1] != null ? 'L' : 'M'}${range - last + x} ${(100 - value / most * 100).toFixed(1)}${values[x - 1] == null ? 'h0' : ''}`).join('');
   const move = (/** @type {number} */ to) => onAt(Math.max(0, Math.min(last, to)));
   const pointed = (/** @type {PointerEvent} */ event) => move(Math.round(event.offsetX / /** @type {any} */ (plot.current).clientWidth * range) - (range - last));
@@ -119,7 +119,7 @@ export function Cluster() {
   const text = isLost ? 'This page has since lost the connection to its node. The cluster itself may still be working.' : verdict.text;
   return html`
     <div class="verdict"><div><h1 class=${isLost ? '' : TONES[verdict.tone]}>${visible(title)}</h1><p>${visible(text)}</p></div>
-      <dl class="facts">${[[isNew ? 'Keys' : 'Keys (approx.)', count(cluster.keys)], ['Revision', count(cluster.store.revision)], ['Store size', storeBytes == null ? 'unknown' : size(storeBytes)], ['Feature level', cluster.feature_level]].map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl></div>
+      <dl class="facts">${[[isNew ? 'Keys' : 'Keys (approx.)', count(cluster.keys)], ['Revision', count(cluster.store.revision)], ['Store files', storeBytes == null ? 'unknown' : size(storeBytes)], ['Feature level', cluster.feature_level]].map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl></div>
     ${cluster.members.length > 0 && html`<${Raft} seen=${cluster} isOld=${isLost} />`}
     ${!isLost && cluster.findings.map(finding => html`<${ToDo} finding=${finding} />`)}
     ${!isLost && cluster.backups && html`<${Backups} backups=${cluster.backups} />`}
