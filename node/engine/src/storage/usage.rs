@@ -223,7 +223,10 @@ impl Storage {
         }
         let low: Vec<String> =
             membership.all_voters().filter(|id| self.is_low(*id)).map(|id| id.to_string()).collect();
-        Some(format!("the disks of {} are nearly full: free space on them, or delete keys", low.join(", ")))
+        Some(format!(
+            "the disks of {} are nearly full: free space on them, or delete keys and compact the history",
+            low.join(", ")
+        ))
     }
 
     /// Returns the size that the space policy keeps the store below, so that the disk has `enough_bytes`

@@ -90,6 +90,17 @@ fn low_leader_accepts_writes_and_transfers_while_a_quorum_has_space() {
     assert!(handed_to(&node).is_some());
 }
 
+/// Deleted values stay in the history, so deletes alone free no space.
+#[test]
+fn the_advice_for_full_disks_includes_compaction() {
+    let mut node = leading();
+    says(&mut node, 2, true);
+    node.give(Event::Space(LOW));
+
+    writes(&mut node, put());
+    assert!(rejection(&mut node).unwrap().contains("delete keys and compact the history"));
+}
+
 #[test]
 fn full_store_counts_as_a_low_disk() {
     let mut node = leading();
