@@ -300,6 +300,8 @@ pub enum LogJob {
     },
     /// Drop the log's entries up to this position, because they are no longer needed.
     Release(LogStart),
+    /// Delete the segment files that are kept for reuse, because the disk is nearly full.
+    DeleteSpares,
     /// Continue in a new segment file, so that a release can delete all existing ones.
     Abandon,
     /// Work on the archive of released entries.
@@ -338,7 +340,7 @@ impl LogJob {
     pub fn entries(&self) -> usize {
         match self {
             LogJob::Persist { entries, .. } => entries.len(),
-            LogJob::Release(_) | LogJob::Abandon | LogJob::Archive(_) => 0,
+            LogJob::Release(_) | LogJob::DeleteSpares | LogJob::Abandon | LogJob::Archive(_) => 0,
         }
     }
 
@@ -346,7 +348,7 @@ impl LogJob {
     pub fn bytes(&self) -> usize {
         match self {
             LogJob::Persist { entries, .. } => entries.iter().map(Entry::size_bytes).sum(),
-            LogJob::Release(_) | LogJob::Abandon | LogJob::Archive(_) => 0,
+            LogJob::Release(_) | LogJob::DeleteSpares | LogJob::Abandon | LogJob::Archive(_) => 0,
         }
     }
 }

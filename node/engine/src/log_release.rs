@@ -8,6 +8,7 @@
 use crate::archive::ArchiveFile;
 use crate::event::{ArchiveJob, ArchiveRead, Effect, LogJob, Tickets};
 use crate::retention::LogState;
+use crate::storage::LOG_STEP_BYTES;
 use crate::{Engine, log_start};
 use balsa_raft::message::{Body, Message};
 use balsa_raft::{Entry, Index, NodeId};
@@ -23,6 +24,27 @@ impl<T: Tickets> Engine<T> {
     /// Drops old log entries after the store has become durable up to `index`.
     pub(super) fn handle_flushed(&mut self, index: Index) {
         self.retention.note_flush(index);
+        self.release_flushed_log();
+    }
+
+    /// Frees the space that the log takes needlessly. Call this after each measurement of a low disk, because
+    /// no write may come to cause a flush, and small entries take far more space than their changes.
+    pub(super) fn shrink_log(&mut self, free_bytes: u64) {
+        // Only whole segments can go, and a repair may have to replay the log.
+        if self.storage.log_file_bytes() > LOG_STEP_BYTES && !self.repair.is_damaged() {
+            self.release_flushed_log();
+
+            // A flush that does not fit would make this node unready.
+            let flush_fits = free_bytes > LOG_STEP_BYTES + 2 * self.hints.history.unflushed_bytes;
+            if flush_fits && self.retention.durable() < self.raft.applied_index() {
+                self.effects.push(Effect::Flush);
+            }
+        }
+        self.effects.push(Effect::Log(LogJob::DeleteSpares));
+    }
+
+    /// Drops the flushed entries that neither this node nor a live peer needs.
+    fn release_flushed_log(&mut self) {
         let is_low_on_disk = self.storage.is_low(self.config.id);
         let Some(flushed) = self.retention.releasable_after_flush(self.log_state(), is_low_on_disk) else {
             return;

@@ -125,6 +125,10 @@ impl LogStage {
                 self.log.release(start)?;
                 Ok(None)
             }
+            LogJob::DeleteSpares => {
+                self.log.delete_spares()?;
+                Ok(None)
+            }
             LogJob::Abandon => match self.log.abandon_segments() {
                 Ok(()) => Ok(None),
                 // The scrub keeps reporting the damage, so later writes need not wait for free space.
@@ -177,6 +181,7 @@ impl LogStage {
         for job in jobs.drain(..) {
             match job {
                 LogJob::Release(start) => self.log.release(&start)?,
+                LogJob::DeleteSpares => self.log.delete_spares()?,
                 LogJob::Archive(job) => self.run_archive_job(&job),
                 write => remaining.push_back(write),
             }

@@ -60,7 +60,7 @@ impl Retention {
         if !is_low_on_disk && !log.exceeds_margin {
             return None;
         }
-        let flushed = if is_low_on_disk { self.last_flush } else { self.flushed_before };
+        let flushed = if is_low_on_disk { self.durable } else { self.flushed_before };
         Some(flushed.min(log.applied))
     }
 

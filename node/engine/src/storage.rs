@@ -11,7 +11,7 @@
 mod usage;
 
 pub use crate::event::Space;
-pub(crate) use usage::Storage;
+pub(crate) use usage::{LOG_STEP_BYTES, Storage};
 
 use crate::Engine;
 use crate::event::{Effect, Tickets};
@@ -40,6 +40,9 @@ impl<T: Tickets> Engine<T> {
         }
         if must_report {
             self.introduce_to_all();
+        }
+        if is_low {
+            self.shrink_log(free_bytes);
         }
 
         // The policy comes first, because a store at its quota is not full while the policy can make room.

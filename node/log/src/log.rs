@@ -240,6 +240,12 @@ impl Log {
         self.sync()
     }
 
+    /// Frees disk space by deleting the files that are kept for reuse. The segment reserved for a full disk
+    /// stays.
+    pub fn delete_spares(&mut self) -> Result<(), LogError> {
+        self.writer.delete_spares()
+    }
+
     /// Returns a handle with which another thread can create the next segment in advance, or `None` if that
     /// segment exists or has already been requested.
     ///

@@ -143,10 +143,24 @@ impl Segments {
     /// Removes the oldest segment from the log, and deletes its file unless that is missing. A failure is
     /// fatal to the log.
     pub(crate) fn delete(&mut self, sequence: u64) -> Result<(), LogError> {
-        let live = self.path(&segment::live_name(sequence));
-        match self.dir.disk.remove(&live) {
+        self.remove_file(&segment::live_name(sequence))
+    }
+
+    /// Deletes the spare segments, except the one reserved for a full disk. A failure is fatal to the log.
+    pub(crate) fn delete_spares(&mut self) -> Result<(), LogError> {
+        let reserved = self.spares.len().min(RESERVE_SEGMENTS);
+        for sequence in self.spares.split_off(reserved) {
+            self.remove_file(&segment::spare_name(sequence))?;
+        }
+        Ok(())
+    }
+
+    /// Durably deletes a file, unless it is missing.
+    fn remove_file(&self, name: &str) -> Result<(), LogError> {
+        let path = self.path(name);
+        match self.dir.disk.remove(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            removed => removed.context("remove", &live)?,
+            removed => removed.context("remove", &path)?,
         }
         sync_dir(&self.dir)
     }

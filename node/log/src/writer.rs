@@ -398,6 +398,13 @@ impl Writer {
         Ok(())
     }
 
+    /// Deletes the spare segments, except the one reserved for a full disk.
+    pub(crate) fn delete_spares(&mut self) -> Result<(), LogError> {
+        self.check()?;
+        let deleted = self.segments.delete_spares();
+        self.poison_on_error(deleted)
+    }
+
     /// Returns the free space on the log's file system, in bytes.
     pub(crate) fn free_bytes(&mut self) -> Result<u64, LogError> {
         self.check()?;

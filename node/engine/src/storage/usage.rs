@@ -14,7 +14,7 @@ const NON_MEMBERS_MAX: usize = 64;
 /// The free space beyond the headroom below which a disk is scarce.
 const SCARCE_BYTES: u64 = 512 << 20;
 /// The step by which the log's files usually grow: one segment of the default size.
-const LOG_STEP_BYTES: u64 = 16 << 20;
+pub(crate) const LOG_STEP_BYTES: u64 = 16 << 20;
 /// The interval at which a node reports its free disk space, in ms.
 const REPORT_INTERVAL_MS: u64 = 10_000;
 

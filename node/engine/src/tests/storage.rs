@@ -2,7 +2,8 @@
 
 use super::membership::Node;
 use super::*;
-use crate::storage::Space;
+use crate::retention::Retention;
+use crate::storage::{Space, Storage};
 use balsa_store::command::{Caller, Command, Delete, IdempotencyKey, Put, RequestId};
 use balsa_store::{HistorySize, Period};
 
@@ -99,6 +100,50 @@ fn the_advice_for_full_disks_includes_compaction() {
 
     writes(&mut node, put());
     assert!(rejection(&mut node).unwrap().contains("delete keys and compact the history"));
+}
+
+/// Delivers an event, and returns the effects that concern this node's disk.
+fn disk_effects(leading: &mut Leading, event: Event<Numbers>) -> Vec<Effect<Numbers>> {
+    let mut effects = leading.give(event);
+    effects.retain(|effect| matches!(effect, Effect::Log(_) | Effect::Flush));
+    effects
+}
+
+fn leading_with_headroom(disk_headroom_bytes: u64) -> Leading {
+    let mut leading = Leading::new();
+    leading.engine.config.log_margin_bytes = usize::MAX;
+    leading.engine.storage = Storage::new(ME, disk_headroom_bytes, 0);
+    leading
+}
+
+#[test]
+fn a_low_disk_shrinks_its_log_without_a_write() {
+    let mut leading = leading_with_headroom(256 << 20);
+    let last = leading.write(3);
+    let space =
+        |free_mib: u64| Event::Space(Space { free_bytes: free_mib << 20, log_bytes: 100 << 20, ..ROOM });
+    assert!(disk_effects(&mut leading, space(256)).is_empty());
+
+    let without_room_to_flush = disk_effects(&mut leading, space(1));
+    assert!(matches!(without_room_to_flush[..], [Effect::Log(LogJob::DeleteSpares)]));
+
+    let low = disk_effects(&mut leading, space(255));
+    assert!(matches!(low[..], [Effect::Flush, Effect::Log(LogJob::DeleteSpares)]));
+
+    let flushed = disk_effects(&mut leading, Event::Flushed(last));
+    assert!(matches!(&flushed[..], [Effect::Log(LogJob::Release(start))] if start.index == last));
+    assert!(matches!(disk_effects(&mut leading, space(255))[..], [Effect::Log(LogJob::DeleteSpares)]));
+}
+
+#[test]
+fn a_low_disk_releases_the_entries_of_an_earlier_flush() {
+    let mut leading = leading_with_headroom(256 << 20);
+    let last = leading.write(3);
+    leading.engine.retention = Retention::new(last);
+
+    let low = Space { free_bytes: 255 << 20, log_bytes: 100 << 20, ..ROOM };
+    let effects = disk_effects(&mut leading, Event::Space(low));
+    assert!(matches!(&effects[0], Effect::Log(LogJob::Release(start)) if start.index == last));
 }
 
 #[test]

@@ -215,6 +215,28 @@ fn a_start_on_a_full_disk_keeps_the_reserve() {
     }
 }
 
+#[test]
+fn deleting_the_spares_keeps_the_reserve_and_the_entries() {
+    let disk = SimDisk::new();
+    let (mut model, log, result) = run(&disk, &[Step::Append(30, 4_000), Step::Sync, Step::Release(1)]);
+    result.unwrap();
+    let mut log = log.unwrap();
+    let spares = || disk.paths().iter().filter(|path| path.extension().is_some_and(|e| e == "spare")).count();
+    assert_eq!(spares(), 2);
+
+    for _ in 0..2 {
+        log.delete_spares().unwrap();
+        assert_eq!(spares(), 1);
+    }
+    model.step(&mut log, Step::Append(30, 4_000)).unwrap();
+    model.step(&mut log, Step::Sync).unwrap();
+
+    drop(log);
+    disk.crash();
+    let (_, recovered) = Log::open(folder(&disk), config(), IDENTITY).unwrap();
+    model.recovered(&recovered, "after deleting the spares");
+}
+
 /// After Raft votes have used up the segment reserved for a full disk, the log accepts entries only once it
 /// has created a new reserve.
 #[test]
