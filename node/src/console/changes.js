@@ -68,7 +68,7 @@ export function Changes() {
       title: `Revert revision ${set.replaceAll(',', ', ')}?`, action: !denied && totals.put.count + totals.deleted.count ? 'Revert' : undefined,
       text: [
         denied && html`<p class="old">You may not revert this: ${denied}</p>`,
-        related && html`<p class="old">This is only a part of an operation, which seems to include revision ${related.replaceAll(',', ', ')}. <button type="button" class="button" onClick=${() => widen().catch(error => setWhy(error.message))}>Include them</button></p>`,
+        related && html`<p class="old">This may be only a part of an operation, which seems to include revision ${related.replaceAll(',', ', ')}. <button type="button" class="button" onClick=${() => widen().catch(error => setWhy(error.message))}>Include them</button></p>`,
         scope && html`<p class="old">This reverts only the keys under ${plain(scope)}, because ${scope === readable ? 'you may not read all keys' : 'the revision is compacted, and only kept history remains'}.</p>`,
         scope !== prefix && html`<p class="old">This also reverts the revision's keys outside ${plain(prefix)}.</p>`,
         ...Object.entries(OUTCOMES).filter(([name]) => totals[name].count).map(([name, text]) => html`<p class="said">${text}: ${count(totals[name].count)} (${names(totals[name].first, totals[name].count)})</p>`),

@@ -19,6 +19,23 @@ async fn a_deletion_is_no_part_of_the_import_before_it() -> Outcome<()> {
     Ok(())
 }
 
+/// The history does not show whether the put was the import's last batch.
+#[tokio::test]
+async fn the_advice_about_a_possible_further_batch_changes_nothing() -> Outcome<()> {
+    let store = Store::start(&["--feature-level", "5"]).await?;
+    let script = "seq -w 128 | sed 's/.*/k&=1/' | $balsa import shop/ - --format env
+        $balsa put shop/other kept; $balsa undo --revision 1";
+    let (_, said) = store.sh(script, "").await?;
+    let warning = said.lines().find(|line| line.contains("may be only a part")).expect(&said);
+    let (_, arguments) = warning.split_once("run: balsa ").expect(warning);
+
+    let (plan, _) = store.sh(&format!("$balsa {arguments}"), "").await?;
+    assert!(plan.contains("shop/other"), "{plan}");
+    let (value, _) = store.sh("$balsa get shop/other", "").await?;
+    assert!(value.contains("kept"), "{value}");
+    Ok(())
+}
+
 #[tokio::test]
 async fn an_operation_reports_all_its_revisions_and_a_part_of_it_is_noticed() -> Outcome<()> {
     let mut store = Store::start(&["--log-filter", "info", "--feature-level", "5"]).await?;

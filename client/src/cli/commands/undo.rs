@@ -159,11 +159,7 @@ impl Undo<'_> {
         }
 
         if !related.is_empty() {
-            let purpose = format!(
-                "warning: this is only a part of an operation, which seems to include {related}; to undo the rest"
-            );
-            related.merge(&self.request.revisions);
-            self.hint().print(&purpose, &related);
+            self.hint().print_for_related(&related, &self.request.revisions);
         }
         Ok(())
     }

@@ -22,16 +22,22 @@ impl<'a> UndoHint<'a> {
 
     /// Prints the command that reverts exactly `revisions`, if there are any.
     pub(in crate::cli) fn print(self, purpose: &str, revisions: &Revisions) {
-        if revisions.is_empty() {
-            return;
+        if !revisions.is_empty() {
+            suggest(self.output, purpose, &self.command(revisions));
         }
+    }
 
-        // In another cluster, the same revisions are other changes.
-        let cluster = self.client.transport().reached_cluster.get();
-        let cluster = cluster.map(|id| format!(" --cluster {id}")).unwrap_or_default();
-        let prefix = prefix_option(self.output, self.prefix);
-        let whole = if self.all_or_nothing { " --all-or-nothing" } else { "" };
-        suggest(self.output, purpose, &format!("undo --revision {revisions}{prefix}{cluster}{whole}"));
+    /// Warns that the `related` revisions look like further batches of the operation that wrote `revisions`.
+    /// They may be another client's writes, so the printed command changes nothing.
+    pub(in crate::cli) fn print_for_related(self, related: &Revisions, revisions: &Revisions) {
+        let mut all = related.clone();
+        all.merge(revisions);
+
+        let purpose = format!(
+            "warning: this may be only a part of an operation, which seems to include {related}; to see what \
+             undoing all of it would change"
+        );
+        suggest(self.output, &purpose, &format!("{} --dry-run", self.command(&all)));
     }
 
     /// Prints how to revert an operation that ended early. `is_known` is false if it may have written further
@@ -42,6 +48,15 @@ impl<'a> UndoHint<'a> {
             let command = format!("history --limit 20{}", prefix_option(self.output, self.prefix));
             suggest(self.output, "more may have been changed; to find those revisions", &command);
         }
+    }
+
+    fn command(self, revisions: &Revisions) -> String {
+        // In another cluster, the same revisions are other changes.
+        let cluster = self.client.transport().reached_cluster.get();
+        let cluster = cluster.map(|id| format!(" --cluster {id}")).unwrap_or_default();
+        let prefix = prefix_option(self.output, self.prefix);
+        let whole = if self.all_or_nothing { " --all-or-nothing" } else { "" };
+        format!("undo --revision {revisions}{prefix}{cluster}{whole}")
     }
 }
 

@@ -209,6 +209,46 @@ fn the_batches_of_a_range_deletion_are_recognized_between_other_writes() {
     assert_eq!(store.reader().view().related_revisions(&[2_510..=2_510], ALL_KEYS).unwrap(), [2_509]);
 }
 
+/// Writes the keys in one transaction, as an anonymous client, and returns its revision.
+fn write_anonymously(store: &mut Store, keys: impl Iterator<Item = String>) -> u64 {
+    let put = |key: String| TxnOpKind::Put(TxnPut { key: key.into(), ..TxnPut::default() });
+    let then = keys.map(|key| TxnOp { kind: Some(put(key)) }).collect();
+    let command = Command::of(Operation::Txn(Txn { then, ..Txn::default() }));
+    let entry = command::with_wall_clock(&command::encode(&command), 1 << 40);
+    store.apply(store.applied_index() + 1, &entry).unwrap();
+    store.publish();
+    store.reader().view().revision()
+}
+
+#[test]
+fn the_writes_of_another_client_with_the_same_name_are_no_batches_of_an_import() {
+    // An import that ends with a full batch is indistinguishable from one that the next write completes,
+    // unless that is a single write in another folder.
+    for (imported, other_folder, other_keys) in
+        [(300, "shop/live/", 1), (300, "shop/z", 1), (300, "shop/live/", 3), (384, "shop/live/", 1)]
+    {
+        let mut store = at_level(STAMPS_LEVEL);
+        let keys = Vec::from_iter((0..imported).map(|key| format!("shop/k{key:03}")));
+        let mut batches = Vec::new();
+        for batch in keys.chunks(128) {
+            batches.push(write_anonymously(&mut store, batch.iter().cloned()));
+            write_anonymously(&mut store, (0..other_keys).map(|key| format!("{other_folder}{key}")));
+        }
+
+        let others = |set: &[u64]| {
+            let ranges = Vec::from_iter(set.iter().map(|revision| *revision..=*revision));
+            let mut related = store.reader().view().related_revisions(&ranges, ALL_KEYS).unwrap();
+            related.retain(|revision| !set.contains(revision));
+            related
+        };
+        let case = format!("{imported} keys beside {other_keys} in {other_folder}");
+        assert_eq!(others(&batches), [0; 0], "{case}");
+        if other_keys == 1 {
+            assert_eq!(others(&batches[..1]), batches[1..], "{case}");
+        }
+    }
+}
+
 #[test]
 fn no_automatic_compaction_passes_an_unfinished_revert_for_up_to_an_hour() {
     let config = StoreConfig { history_age_ms: 1_000, ..config() };
