@@ -55,8 +55,9 @@ impl Batch {
     fn continues(&self, previous: &Batch) -> bool {
         let follows = |earlier: &[Bytes], later: &[Bytes]| later.is_empty() || earlier.last() < later.first();
 
-        // Single writes are frequent, so one must also follow directly, in the same folder.
-        let folder = |key: &Bytes| key.iter().rposition(|byte| *byte == b'/').map(|end| key.slice(..=end));
+        // Single writes are frequent, so one must also follow directly, in the same top-level folder.
+        let folder =
+            |key: &Bytes| key.iter().skip(1).position(|byte| *byte == b'/').map(|end| key.slice(..=end));
         let last_folder = |batch: &Batch| batch.deleted.last().or(batch.put.last()).map(folder);
 
         previous.is_full()

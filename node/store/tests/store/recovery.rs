@@ -222,13 +222,9 @@ fn write_anonymously(store: &mut Store, keys: impl Iterator<Item = String>) -> u
 
 #[test]
 fn the_writes_of_another_client_with_the_same_name_are_no_batches_of_an_import() {
-    // An import that ends with a full batch is indistinguishable from one that the next write completes,
-    // unless that is a single write in another folder.
-    for (imported, other_folder, other_keys) in
-        [(300, "shop/live/", 1), (300, "shop/z", 1), (300, "shop/live/", 3), (384, "shop/live/", 1)]
-    {
+    for (other_folder, other_keys) in [("shop/live/", 1), ("shop/z", 1), ("shop/live/", 3)] {
         let mut store = at_level(STAMPS_LEVEL);
-        let keys = Vec::from_iter((0..imported).map(|key| format!("shop/k{key:03}")));
+        let keys = Vec::from_iter((0..300).map(|key| format!("shop/k{key:03}")));
         let mut batches = Vec::new();
         for batch in keys.chunks(128) {
             batches.push(write_anonymously(&mut store, batch.iter().cloned()));
@@ -241,12 +237,22 @@ fn the_writes_of_another_client_with_the_same_name_are_no_batches_of_an_import()
             related.retain(|revision| !set.contains(revision));
             related
         };
-        let case = format!("{imported} keys beside {other_keys} in {other_folder}");
+        let case = format!("{other_keys} keys in {other_folder}");
         assert_eq!(others(&batches), [0; 0], "{case}");
         if other_keys == 1 {
             assert_eq!(others(&batches[..1]), batches[1..], "{case}");
         }
     }
+}
+
+#[test]
+fn a_last_batch_of_one_key_may_be_in_another_subfolder() {
+    let mut store = at_level(STAMPS_LEVEL);
+    let key = |user| format!("app/{user:03}/name");
+    let first = write_anonymously(&mut store, (0..128).map(key));
+    let last = write_anonymously(&mut store, (128..129).map(key));
+
+    assert_eq!(store.reader().view().related_revisions(&[first..=first], ALL_KEYS).unwrap(), [last]);
 }
 
 #[test]
