@@ -173,9 +173,8 @@ impl LogStage {
         std::mem::take(&mut self.archive_reads)
     }
 
-    /// Runs the queued jobs that drop old log entries ahead of a write that does not fit on the disk, since
-    /// they may free the space that the write needs. Reordering is safe because those jobs only affect
-    /// entries that have long been durable.
+    /// Runs the queued jobs that free disk space ahead of a write that does not fit. Reordering is safe
+    /// because those jobs affect only spare files and applied entries, which are already durable.
     fn make_room(&mut self, jobs: &mut VecDeque<LogJob>) -> Result<(), LogError> {
         let mut remaining = VecDeque::with_capacity(jobs.len());
         for job in jobs.drain(..) {

@@ -140,12 +140,12 @@ impl Search<'_> {
                 continue;
             }
 
-            let is_first_batch = likeliest.as_ref().is_none_or(Batch::is_single_write);
+            let is_likelier = likeliest.as_ref().is_none_or(Batch::is_single_write);
             let is_in_set = self.set.iter().any(|range| range.contains(&other.revision));
-            if is_in_set || is_first_batch && other.is_full() {
+            if is_in_set || is_likelier && other.is_full() {
                 return Ok(Some(other));
             }
-            if is_first_batch {
+            if is_likelier {
                 likeliest = Some(other);
             }
         }
