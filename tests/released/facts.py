@@ -15,7 +15,7 @@ from collections.abc import Iterator
 
 def lists_commands(heading: str) -> bool:
     """Whether a section of a help text lists commands. `balsa --help` has one for each task."""
-    return re.fullmatch(r"(Commands|Keys|Configuration files|History|\w+ and \w+|\w+ a cluster|Help):", heading) is not None
+    return re.fullmatch(r"(Commands|Keys|Configuration files|Running services|History|\w+ and \w+|\w+ a cluster|Help):", heading) is not None
 
 
 def flags(command: list[str]) -> Iterator[str]:

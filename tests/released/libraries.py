@@ -181,7 +181,15 @@ def readmes(tree):
 def manual(tree):
     # The README's program reads a key that its earlier commands have written.
     run_page(tree, "README.md", setup="""echo '{"limit": 40}' | balsa import shop/ - >/dev/null""")
-    run_page(tree, "docs/using/recipes.md")
+    if (tree / "docs/using/recipes.md").exists():
+        run_page(tree, "docs/using/recipes.md")
+        return
+
+    # From 0.6.0, each guide has its own programs, and some of them continue from the guide's earlier commands.
+    run_page(tree, "docs/using/configuration.md", setup="balsa put shop/color blue >/dev/null; balsa put shop/closed false >/dev/null")
+    run_page(tree, "docs/using/counters.md", setup="balsa increment stats/orders 10 >/dev/null")
+    run_page(tree, "docs/using/discovery.md")
+    run_page(tree, "docs/using/locks.md")
 
 
 def run_page(tree, page, setup=""):
