@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: balsa-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: balsa-0.7.0
 spec:
   podSelector:
     matchLabels:
@@ -51,8 +51,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: balsa-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: balsa-0.7.0
 spec:
   maxUnavailable: 2
   # Without a leader no Pod is ready, and each that is left may be the one that makes the quorum: then none is evicted.
@@ -74,8 +74,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: balsa-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: balsa-0.7.0
   annotations:
     example.com/role: balsa
 ---
@@ -102,8 +102,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: balsa-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: balsa-0.7.0
 type: Opaque
 ---
 # Source: balsa/templates/access.yaml
@@ -119,8 +119,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: balsa-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: balsa-0.7.0
 ---
 # Source: balsa/templates/access.yaml
 # What clients have to trust. The nodes write it.
@@ -134,8 +134,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: balsa-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: balsa-0.7.0
 ---
 # Source: balsa/templates/metrics.yaml
 apiVersion: v1
@@ -148,9 +148,9 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
+    app.kubernetes.io/version: 0.7.0
     grafana_dashboard: "1"
-    helm.sh/chart: balsa-0.6.0
+    helm.sh/chart: balsa-0.7.0
 data:
   balsa.json: |-
     <files/dashboard.json>
@@ -167,8 +167,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: balsa-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: balsa-0.7.0
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -214,8 +214,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: balsa-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: balsa-0.7.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -256,8 +256,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: balsa-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: balsa-0.7.0
     balsa.kv/scrape: "true"
 spec:
   clusterIP: None
@@ -287,8 +287,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: balsa-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: balsa-0.7.0
   annotations:
     example.com/internal: "true"
 spec:
@@ -313,8 +313,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: balsa-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: balsa-0.7.0
   annotations:
     balsa.kv/initial-size: "3"
     balsa.kv/replica-count: "5"
@@ -678,8 +678,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: balsa-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: balsa-0.7.0
     release: prometheus
 spec:
   <files/alerts.yaml>
@@ -695,8 +695,8 @@ metadata:
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: balsa
-    app.kubernetes.io/version: 0.6.0
-    helm.sh/chart: balsa-0.6.0
+    app.kubernetes.io/version: 0.7.0
+    helm.sh/chart: balsa-0.7.0
     release: prometheus
 spec:
   # The headless Service: members that are not ready are the ones to look at. Two Services select the Pods; one is scraped.
