@@ -18,7 +18,7 @@
 //! memory that loses everything that was not made durable. Nodes with different feature levels run the same
 //! build. `docs/internals/simulation.md` explains the output.
 //!
-//! Modules in reading order: [`trace`], [`node`], [`network`], [`clients`], [`faults`], [`oracle`],
+//! Modules in reading order: [`trace`], [`node`], [`volume`], [`network`], [`clients`], [`faults`], [`oracle`],
 //! [`world`].
 
 use balsa_random as random;
@@ -30,11 +30,13 @@ pub mod node;
 pub mod oracle;
 pub mod report;
 pub mod trace;
+pub mod volume;
 pub mod watch_stream;
 pub mod watchers;
 pub mod world;
 
 pub use report::Report;
+pub use world::space::run_space;
 pub use world::{Options, run_hour};
 
 /// A point in time, in microseconds of simulated time.

@@ -1,6 +1,6 @@
 //! Runs simulated hours: `simulate --hours 20`. A failing hour prints the command that replays it.
 
-use balsa_sim::{Options, Report, SECOND, run_hour};
+use balsa_sim::{Options, Report, SECOND, run_hour, run_space};
 use clap::Parser;
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::Instant;
 
-/// Simulates clusters of the production node under faults, one hour per seed.
+/// Simulates clusters of the production node. Each seed runs an hour of faults, and episodes on small volumes.
 #[derive(Parser)]
 struct Args {
     /// The number of simulated hours to run, each with its own seed.
@@ -41,6 +41,9 @@ struct Args {
     /// How many times each situation and fault in the coverage table must occur over all hours.
     #[arg(long, default_value_t = 0)]
     min_coverage: u64,
+    /// Run only the episodes on small volumes.
+    #[arg(long)]
+    only_space: bool,
     /// Stop at the first violation.
     #[arg(long)]
     first: bool,
@@ -70,7 +73,7 @@ fn main() -> ExitCode {
     std::thread::scope(|scope| {
         let (sender, reports) = mpsc::channel();
         for _ in 0..jobs {
-            let (sender, next, options) = (sender.clone(), &next, &options);
+            let (sender, next, options, args) = (sender.clone(), &next, &options, &args);
             scope.spawn(move || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -78,8 +81,8 @@ fn main() -> ExitCode {
                         return;
                     }
                     SEED.set(seed);
-                    let report = run_hour(seed, options);
-                    let again = args.twice.then(|| run_hour(seed, options));
+                    let report = run_seed(seed, options, args);
+                    let again = args.twice.then(|| run_seed(seed, options, args));
                     if sender.send((report, again)).is_err() {
                         return;
                     }
@@ -101,7 +104,7 @@ fn main() -> ExitCode {
             }
             let (few_operations, few_faults) =
                 (report.operations < args.min_operations, report.faults_total() < args.min_faults);
-            if report.violation.is_none() && (few_operations || few_faults) {
+            if report.violation.is_none() && !args.only_space && (few_operations || few_faults) {
                 thin += 1;
                 println!("  too few operations or faults to count");
             }
@@ -131,6 +134,20 @@ fn main() -> ExitCode {
         took.as_secs_f64(),
     );
     if right { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Runs the episodes on small volumes, and then the hour of faults. The report has the timeline of the last
+/// part that ran.
+fn run_seed(seed: u64, options: &Options, args: &Args) -> Report {
+    let space = run_space(seed, options);
+    if args.only_space || space.violation.is_some() {
+        return space;
+    }
+
+    let mut report = run_hour(seed, options);
+    report.trace ^= space.trace;
+    report.add(&Report { operations: 0, ..space });
+    report
 }
 
 /// The command that runs one seed again, with its timeline.

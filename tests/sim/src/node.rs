@@ -1,6 +1,7 @@
 //! A simulated node: its disk, and its process if it is running.
 
 use super::network::Slot;
+use super::volume::Volume;
 use super::watchers::Hub;
 use super::{MILLI, Micros, SECOND};
 use balsa_engine::apply_jobs::{ApplyQueue, StoreWriter};
@@ -97,6 +98,8 @@ pub struct SimNode {
     pub disk: SimDisk,
     /// The store's durable state.
     pub state: MemoryRows,
+    /// The space that the disk and the store share.
+    pub volume: Volume,
     /// The node's process, if it is running.
     pub process: Option<Process>,
     /// The incarnation number, incremented at every start and stop. Events for an earlier incarnation are
@@ -198,10 +201,12 @@ pub const CLUSTER: ClusterId = ClusterId(0xba15a);
 impl SimNode {
     /// Creates an empty member slot.
     pub fn blank() -> SimNode {
+        let disk = SimDisk::new();
         SimNode {
             id: NodeId(0),
             lifecycle: Lifecycle::Blank,
-            disk: SimDisk::new(),
+            volume: Volume::new(&disk),
+            disk,
             state: MemoryRows::new(),
             process: None,
             incarnation: 0,
@@ -229,7 +234,8 @@ impl SimNode {
         }
         let lifecycle = if initial_members.is_some() { Lifecycle::Running } else { Lifecycle::Joining };
         let (incarnation, clock, disk_delay) = (self.incarnation + 1, self.clock, self.disk_delay);
-        *self = SimNode { id, lifecycle, disk, incarnation, clock, disk_delay, ..SimNode::blank() };
+        let volume = Volume::new(&disk);
+        *self = SimNode { id, lifecycle, disk, volume, incarnation, clock, disk_delay, ..SimNode::blank() };
     }
 
     /// Removes the disk.
@@ -291,7 +297,7 @@ impl SimNode {
             store: settings.store.clone(),
             disk_headroom_bytes: settings.disk_headroom_bytes,
         };
-        let booted = boot::open(&folder(&self.disk), Arc::new(self.state.clone()), &config)?;
+        let booted = boot::open(&folder(&self.disk), self.volume.open(&self.state), &config)?;
         let torn = booted.torn_tail_bytes;
         let reader = booted.apply.store().reader();
         let mut engine = Engine::new(
@@ -336,6 +342,7 @@ impl SimNode {
     /// Replaces the disk of a stopped node with a copy.
     pub fn restore(&mut self, Image { id, disk, state }: Image) {
         (self.id, self.disk, self.state) = (id, disk, state);
+        self.volume = Volume::new(&self.disk);
         self.lifecycle = Lifecycle::Running;
         self.free_disk();
     }
@@ -343,7 +350,7 @@ impl SimNode {
     /// Frees space on the disk.
     pub fn free_disk(&mut self) {
         self.disk_is_full = false;
-        self.disk.set_capacity(None);
+        self.volume.resize(None);
         self.state.set_full(false);
     }
 
@@ -357,7 +364,7 @@ impl SimNode {
         let DiskDir { disk, path } = folder(&self.disk);
         Some(Space {
             free_bytes: disk.free_bytes(&path).ok()?,
-            store_bytes: self.state.size_bytes(),
+            store_bytes: self.volume.store_bytes(),
             log_bytes: self.process.as_ref().map_or(0, |process| process.log.size_bytes()),
             is_store_full: self.state.is_full(),
         })

@@ -165,6 +165,11 @@ impl Oracle {
         self.committed.len() as u64
     }
 
+    /// Returns the oldest readable revision.
+    pub fn compacted(&self) -> u64 {
+        self.model.compacted
+    }
+
     /// Returns the number of terms that had a leader.
     pub fn terms_led(&self) -> u64 {
         self.leaders.len() as u64

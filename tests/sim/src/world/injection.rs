@@ -203,7 +203,7 @@ impl World {
                 let (room, store_too) = (self.random.below(200 << 10), self.random.chance(500));
                 let node = &mut self.nodes[slot];
                 node.disk_is_full = true;
-                node.disk.set_capacity(Some(node.disk.used_bytes() + room));
+                node.volume.leave_free(room);
                 node.state.set_full(store_too);
                 self.ends_after(time, move |world| {
                     world.nodes[slot].free_disk();

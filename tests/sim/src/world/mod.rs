@@ -11,6 +11,7 @@ mod nodes;
 mod requests;
 mod rollbacks;
 mod setup;
+pub mod space;
 mod stages;
 pub mod status_check;
 mod transfers;
@@ -95,6 +96,10 @@ const REVIEW_INTERVAL: Micros = 40 * MILLI;
 /// The delay before an engine runs again, if it has pending work.
 const TURN: Micros = MILLI / 10;
 
+/// The interval at which a node measures its disk, as in production.
+const MEASUREMENT_INTERVAL_MS: u64 = 1_000;
+/// The time that a merge of the store's files takes.
+const MERGE_INTERVAL_MS: u64 = 200;
 /// The interval between backups.
 const BACKUP_INTERVAL_MS: u64 = 60_000;
 
@@ -170,6 +175,8 @@ pub struct World {
     quiet: bool,
     /// For each ticket (request ID), the client that waits for the response.
     tickets: BTreeMap<u64, usize>,
+    /// The responses to writes that no client has made. Collected only without [`World::has_faults`].
+    unclaimed: Vec<(u64, Result<Reply, WriteError>)>,
     watchers: Vec<Watcher>,
     /// The multiplexed watch streams. Each connects to the same node as the watcher with the same index.
     streams: Vec<WatchStream>,
@@ -177,6 +184,8 @@ pub struct World {
     confirmations: BTreeMap<u64, PendingConfirm>,
     next_operation: u64,
     next_ticket: u64,
+    /// Whether random faults are injected.
+    has_faults: bool,
     fault_generator: FaultGenerator,
     operator: Operator,
     /// Member slots whose disks will fail soon, with the downtime that follows.
@@ -209,26 +218,8 @@ pub struct World {
 /// Runs one simulation from `seed`, and returns its report.
 pub fn run_hour(seed: u64, options: &Options) -> Report {
     let mut world = World::new(seed, options);
-    // Report a panic in a node as a violation. After a panic, only the report is used, so inconsistent state
-    // does no harm.
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| world.run(options.length)));
-    world.report.violation = match outcome {
-        Ok(outcome) => outcome.err().map(|Violation(what)| what),
-        Err(panic) => Some(format!("a node panicked: {}", words_of(&*panic))),
-    };
-    if let Some(violation) = world.report.violation.clone() {
-        world.trace.line(world.now, format_args!("VIOLATION {violation}"));
-    }
-    world.report.trace = world.trace.digest();
-    world.report.timeline = world.trace.kept().to_vec();
-    world.report.saw_times("term with a leader", world.oracle.terms_led());
-    world.report.saw_times("joint phase", world.oracle.joint_phases);
-    world.report.saw_times("retry met its first effect", world.oracle.repeats);
-    world.report.saw_times("reply replayed", world.oracle.replays);
-    world.report.saw_times("lease or wait expired", world.oracle.expired);
-    world.report.saw_times("key expired", world.oracle.expired_keys);
-    world.report.saw_times("lock released", world.oracle.locks_released);
-    world.report
+    world.into_report(outcome)
 }
 
 fn words_of(panic: &(dyn Any + Send)) -> &str {
@@ -237,6 +228,29 @@ fn words_of(panic: &(dyn Any + Send)) -> &str {
 }
 
 impl World {
+    /// Completes the report. A panic in a node counts as a violation. Afterwards, only the report is used, so
+    /// inconsistent state does no harm.
+    fn into_report(mut self, outcome: std::thread::Result<Result<(), Violation>>) -> Report {
+        self.report.violation = match outcome {
+            Ok(outcome) => outcome.err().map(|Violation(what)| what),
+            Err(panic) => Some(format!("a node panicked: {}", words_of(&*panic))),
+        };
+        if let Some(violation) = self.report.violation.clone() {
+            self.trace.line(self.now, format_args!("VIOLATION {violation}"));
+        }
+
+        self.report.trace = self.trace.digest();
+        self.report.timeline = self.trace.kept().to_vec();
+        self.report.saw_times("term with a leader", self.oracle.terms_led());
+        self.report.saw_times("joint phase", self.oracle.joint_phases);
+        self.report.saw_times("retry met its first effect", self.oracle.repeats);
+        self.report.saw_times("reply replayed", self.oracle.replays);
+        self.report.saw_times("lease or wait expired", self.oracle.expired);
+        self.report.saw_times("key expired", self.oracle.expired_keys);
+        self.report.saw_times("lock released", self.oracle.locks_released);
+        self.report
+    }
+
     fn run(&mut self, length: Micros) -> Result<(), Violation> {
         self.begin_run()?;
         self.run_until(length)?;
@@ -262,8 +276,10 @@ impl World {
             self.plan(SECOND, SimEvent::Watcher { watcher });
         }
         self.plan(REVIEW_INTERVAL, SimEvent::Review);
-        let pause = self.fault_generator.pause();
-        self.plan(pause, SimEvent::Fault);
+        if self.has_faults {
+            let pause = self.fault_generator.pause();
+            self.plan(pause, SimEvent::Fault);
+        }
         Ok(())
     }
 

@@ -37,6 +37,9 @@ impl World {
         self.connections_dirty = true;
         let interval = self.nodes[slot].tick_interval();
         self.plan(interval, SimEvent::Tick { slot, incarnation });
+        if let Some(space) = self.nodes[slot].space() {
+            self.process(slot).engine.handle(0, Event::Space(space));
+        }
         if let Some(event) = self.process(slot).writer.report_damage() {
             self.report.saw("started with a damaged store");
             return self.give(slot, event);
@@ -165,7 +168,13 @@ impl World {
             let took_ms = self.nodes[slot].disk_delay.0 / MILLI;
             self.process(slot).engine.handle(now_ms, Event::DiskProbed { took_ms });
         }
-        if let Some(space) = self.nodes[slot].space() {
+        if has_passed(MERGE_INTERVAL_MS) {
+            let node = &self.nodes[slot];
+            node.volume.merge(&node.state, &mut self.random);
+        }
+        if has_passed(MEASUREMENT_INTERVAL_MS)
+            && let Some(space) = self.nodes[slot].space()
+        {
             self.process(slot).engine.handle(now_ms, Event::Space(space));
         }
         self.give(slot, Event::Tick)

@@ -211,7 +211,12 @@ impl World {
         ticket: u64,
         response: Result<Reply, WriteError>,
     ) -> Result<(), Violation> {
-        let Some(client) = self.tickets.remove(&ticket) else { return Ok(()) };
+        let Some(client) = self.tickets.remove(&ticket) else {
+            if !self.has_faults {
+                self.unclaimed.push((ticket, response));
+            }
+            return Ok(());
+        };
         let Some(in_flight) = &self.clients[client].in_flight else { return Ok(()) };
         let (operation, attempts, slot) = (in_flight.operation, in_flight.attempts, in_flight.slot);
         let opens = in_flight.opens;

@@ -203,7 +203,7 @@ impl World {
             LastingFault::Paused => self.nodes[slot].paused_until = self.now + FOREVER,
             LastingFault::FullDisk => {
                 self.nodes[slot].disk_is_full = true;
-                self.nodes[slot].disk.set_capacity(Some(0));
+                self.nodes[slot].volume.resize(Some(0));
                 self.nodes[slot].state.set_full(true);
             }
             LastingFault::SlowDisk(ms) => self.nodes[slot].disk_delay = (ms * MILLI, (ms + 1) * MILLI),
@@ -243,6 +243,11 @@ impl World {
         }
         self.must_commit(COMMIT_TIMEOUT)
     }
+}
+
+/// Returns the findings about the members in a node's status.
+pub(super) fn findings(status: &Status) -> Vec<verdict::Finding> {
+    verdict::assess(&response(status), &[], &diagnostics(status), &verdict::Place::Machines).1
 }
 
 fn response(status: &Status) -> balsa_wire::cluster::ClusterAnswer {
