@@ -6,7 +6,9 @@ use balsa_wire::access::RoleState;
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, Health, Member, MembershipKind, Role};
 use balsa_wire::verdict::topology::{Domain, MemberLocation, Topology};
-use balsa_wire::verdict::{Diagnostics, Finding, Place, Platform, Verdict, assess_quorum, plugin_command};
+use balsa_wire::verdict::{
+    DISK_FILLING, Diagnostics, Fault, Finding, Place, Platform, Verdict, assess_quorum, plugin_command,
+};
 use k8s_openapi::jiff::Timestamp;
 use std::collections::BTreeSet;
 
@@ -229,6 +231,19 @@ impl Observed {
         let platform = Platform { place, container_engine: None };
         let (mut quorum, mut findings) = assess_quorum(view, &[], &diagnostics, platform);
 
+        // Only the node knows the sizes that explain a fault or a full disk.
+        let reported = self.pod(view.slot).map_or(&[][..], |pod| &pod.findings);
+        let has_fault =
+            |slot: u32| view.members.iter().any(|it| it.slot == slot && diagnostics.fault_of(it).is_some());
+        for finding in &mut findings {
+            let may_be_about_space =
+                finding.code == DISK_FILLING || matches!(finding.slots[..], [slot] if has_fault(slot));
+            let is_same = |other: &&Finding| other.code == finding.code && other.slots == finding.slots;
+            if let Some(explained) = reported.iter().find(is_same).filter(|_| may_be_about_space) {
+                finding.clone_from(explained);
+            }
+        }
+
         let locate = |member: &Member| {
             let pod = self.pod(member.slot)?;
             Some(MemberLocation { id: member.id.clone(), host: pod.node.clone(), zone: pod.zone.clone() })
@@ -236,6 +251,11 @@ impl Observed {
         let topology = Topology { members: view.members.iter().filter_map(locate).collect() };
         findings.extend(topology.findings(view, &self.unused_domains, place, &mut quorum));
         (quorum, findings)
+    }
+
+    /// Returns the fault of a member that responds, as the leader reports it.
+    pub fn fault_of(&self, member: &Member) -> Option<Fault> {
+        self.pod(self.leader()?.slot)?.diagnostics.fault_of(member)
     }
 
     /// Returns the Kubernetes node of a Pod or, if it is not scheduled, of its volume.
@@ -328,8 +348,8 @@ pub const LAG_MAX: u64 = 1_000;
 
 fn describe_member(member: &Member) -> String {
     let learner = if member.membership == MembershipKind::Voter { "" } else { " (learner)" };
-    let unreachable = if member.health == Health::Unreachable { " (unreachable)" } else { "" };
-    format!("{}{learner}{unreachable}", member.slot)
+    let unhealthy = if member.health == Health::Unreachable { " (unhealthy)" } else { "" };
+    format!("{}{learner}{unhealthy}", member.slot)
 }
 
 #[cfg(test)]

@@ -11,8 +11,8 @@ pub(crate) use kubernetes::{SHARED_SERVICES_ADVICE, shared_services};
 
 use crate::observed::{Claim, Observed, Pod};
 use balsa_wire::backup_status::{BACKUP_OLD, BackupStatus};
-use balsa_wire::cluster::{Health, MembershipKind};
-use balsa_wire::verdict::{self, AT_RISK, Tone, Verdict};
+use balsa_wire::cluster::{Health, Member, MembershipKind};
+use balsa_wire::verdict::{self, AT_RISK, Fault, Tone, Verdict};
 use serde::Serialize;
 use std::fmt;
 
@@ -186,7 +186,7 @@ fn row(observed: &Observed, slot: u32) -> Row {
         slot,
         member: member.map(|member| member.id.clone()),
         role,
-        health: member.map_or("-", |member| health(member.health)).to_owned(),
+        health: member.map_or("-", |member| health(observed, member)).to_owned(),
         lag: member.and_then(|member| member.lag),
         version: member.and_then(|member| member.version.clone()),
         pod: pod.map_or_else(|| "none".to_owned(), pod_state),
@@ -199,10 +199,10 @@ fn volume_state(claim: &Claim) -> &str {
     if claim.bound { claim.capacity.as_deref().unwrap_or("bound") } else { "not bound" }
 }
 
-fn health(health: Health) -> &'static str {
-    match health {
+fn health(observed: &Observed, member: &Member) -> &'static str {
+    match member.health {
         Health::Healthy => "healthy",
-        Health::Unreachable => "silent",
+        Health::Unreachable => observed.fault_of(member).map_or("silent", Fault::name),
         _ => "unknown",
     }
 }

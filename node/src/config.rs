@@ -256,22 +256,21 @@ settings! {
     }
 
     "Storage options" {
-        /// Size limit of the leader's store, including history, in bytes. At this size, writes that need
-        /// space fail with HTTP 507. 0 means no quota [default: 0]
+        /// Size limit of the leader's store, including history, in bytes. The oldest history is dropped to
+        /// stay below it. Once the keys alone reach it, writes that need space fail with HTTP 507. 0 means no
+        /// quota [default: 0]
         quota_bytes: u64 = 0, "BALSA_QUOTA_BYTES", "BYTES";
-        /// Free space below which a disk counts as nearly full, in bytes. While the disks of a quorum are
-        /// nearly full, writes that need space fail with HTTP 507. Deletes and compaction still work, using
-        /// the reserved space [default: 268435456]
+        /// Disk space that the store leaves free for deletes and compaction, in bytes. Once the keys alone
+        /// leave less on the disks of a quorum, writes that need space fail with HTTP 507 [default: 268435456]
         disk_headroom_bytes: u64 = 256 << 20, "BALSA_DISK_HEADROOM_BYTES", "BYTES";
         /// Number of revisions of history to keep. Older revisions are compacted automatically. Setting this
         /// turns --history-min-age-ms off [default: 100000]
         history_revisions: u64, "BALSA_HISTORY_REVISIONS", "N";
         /// Age up to which history is kept beyond the default number of revisions, in milliseconds of cluster
-        /// time. Applies from feature level 5, unless disk space is scarce [default: 86400000]
+        /// time. Applies from feature level 5 [default: 86400000]
         history_min_age_ms: u64 = 86_400_000, "BALSA_HISTORY_MIN_AGE_MS", "MS";
         /// Total size of the changes that --history-min-age-ms keeps, in bytes. At most a quarter of
-        /// --quota-bytes is used, and nothing while a disk has less than 512 MiB beyond its headroom
-        /// [default: 1073741824]
+        /// --quota-bytes is used [default: 1073741824]
         history_budget_bytes: u64 = 1 << 30, "BALSA_HISTORY_BUDGET_BYTES", "BYTES";
         /// Maximum age of the history, in milliseconds of cluster time. Older revisions are compacted
         /// automatically. 0 means no age limit [default: 0]
@@ -284,7 +283,8 @@ settings! {
         /// Size of each segment file of the Raft log, in bytes [default: 16777216]
         log_segment_bytes: u64 = 16 << 20, "BALSA_LOG_SEGMENT_BYTES", "BYTES";
         /// Amount of flushed Raft log to keep while some member lacks it, in bytes, so that the member can
-        /// catch up without a snapshot [default: 33554432]
+        /// catch up without a snapshot. It counts the log's files, and yields to a store that needs the space
+        /// [default: 33554432]
         log_margin_bytes: u64 = 32 << 20, "BALSA_LOG_MARGIN_BYTES", "BYTES";
         /// Maximum amount of Raft log that the leader keeps in memory for reachable members that still need
         /// it, including a member that is receiving a snapshot, in bytes. A member that needs older entries

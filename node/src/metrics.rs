@@ -123,7 +123,7 @@ single_series! {
     voters_responding: IntGauge = gauge "balsa_voters_answering" "Healthy voters, including the leader itself. 0 on every node but the leader.";
     members_silent: IntGauge = gauge "balsa_members_silent" "Members that do not respond to the leader. 0 on other nodes than the leader.";
     disk_available_bytes: IntGauge = gauge "balsa_disk_available_bytes" "Free bytes on the data directory's disk.";
-    disk_headroom_bytes: IntGauge = gauge "balsa_disk_headroom_bytes" "Free space below which a disk counts as nearly full, in bytes. While the disks of a quorum are nearly full, writes that need space are rejected.";
+    disk_headroom_bytes: IntGauge = gauge "balsa_disk_headroom_bytes" "Disk space that the store leaves free for deletes and compaction, in bytes.";
     storage_full: IntGauge = gauge "balsa_storage_full" "1 if this node knows that the cluster rejects writes that need space, otherwise 0.";
     store_damaged: IntGauge = gauge "balsa_store_damaged" "1 if this node's store has a damaged file, so that it serves no reads until it is repaired, otherwise 0.";
     integrity_problems: IntGauge = gauge "balsa_integrity_problems" "Problems that this node has found with its data or identity, such as lost writes, diverged data or a copy of a member. Status describes them.";

@@ -132,6 +132,8 @@ impl Config {
             log_margin_bytes: usize::try_from(self.log_margin_bytes).unwrap_or(usize::MAX),
             log_archive_bytes: self.log_archive_bytes,
             log_hold_bytes: usize::try_from(self.log_hold_bytes).unwrap_or(usize::MAX),
+            log_segment_bytes: self.log_segment_bytes,
+            overlay_bytes: self.overlay_bytes as u64,
             disk_headroom_bytes: self.disk_headroom_bytes,
             quota_bytes: self.quota_bytes,
             max_snapshots: SNAPSHOTS_MAX,
@@ -142,13 +144,7 @@ impl Config {
             handover_ms: self.handover_timeout_ms,
         };
 
-        BootConfig {
-            engine,
-            raft,
-            log: self.log(),
-            store: self.store(),
-            disk_headroom_bytes: self.disk_headroom_bytes,
-        }
+        BootConfig { engine, raft, log: self.log(), store: self.store() }
     }
 
     /// Returns the configuration of the watch hub.

@@ -7,6 +7,7 @@ use balsa_harness::gateway::{call, range};
 use balsa_harness::http::{Request, StreamingResponse};
 use balsa_wire::verdict::{Outlook, Tone};
 use serde_json::json;
+use std::process::Command;
 
 const REPAIRED: &str = "the store is repaired";
 
@@ -76,6 +77,28 @@ async fn damage_that_a_read_or_a_write_or_the_start_meets_is_repaired() -> Outco
         cluster.wait_until_all_are_ready().await?;
         cluster.wait_until_digests_agree().await?;
     }
+    cluster.read_everything().await
+}
+
+#[tokio::test]
+async fn a_store_that_is_older_than_its_log_is_repaired() -> Outcome<()> {
+    let mut cluster = flushed_cluster(3, &SHORT_LOG).await?;
+    let data = cluster.process(0).spec().data.clone();
+    let (state, earlier) = (data.join("state"), data.with_extension("earlier"));
+
+    cluster.kill(0)?;
+    assert!(Command::new("cp").arg("-a").args([&state, &earlier]).status().unwrap().success());
+    cluster.restart(0)?;
+    cluster.wait_until_all_are_ready().await?;
+    cluster.release_logs().await?;
+
+    cluster.kill(0)?;
+    std::fs::remove_dir_all(&state).unwrap();
+    std::fs::rename(&earlier, &state).unwrap();
+    cluster.restart(0)?;
+    cluster.wait_for_log(0, "but the log begins only after").await?;
+    cluster.wait_for_log(0, REPAIRED).await?;
+    cluster.wait_until_digests_agree().await?;
     cluster.read_everything().await
 }
 

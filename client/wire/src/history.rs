@@ -113,6 +113,10 @@ pub struct RevertAnswer {
     pub changed_since: Vec<String>,
     /// The keys that were left alone, because they were created, deleted or handed over with a TTL or a lease.
     pub leased: Vec<String>,
+    /// Set if the store is short of space: the revision up to which the cluster drops older history for this
+    /// batch, or in a dry run for all batches so far.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drops_history_to: Option<u64>,
     /// In a dry run, the error with which the real run would fail because the caller lacks a permission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub denied: Option<Denial>,

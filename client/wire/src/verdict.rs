@@ -15,8 +15,8 @@ use crate::cluster::{ClusterAnswer, Health, Member, MembershipKind, Phase, quoru
 use crate::duration::spoken;
 pub use findings::{conclude, merge, quorum_of};
 use serde::{Deserialize, Serialize};
-pub use steps::plugin_command;
-use steps::{step_for_recovery, steps_for_unreachable, steps_to_enlarge, steps_to_free_space};
+pub use steps::{plugin_command, steps_to_enlarge};
+use steps::{step_for_recovery, steps_for_unreachable, steps_to_free_space};
 
 /// The number of log entries by which a responsive member must trail to count as lagging. The alert
 /// `BalsaMemberLags` uses the same threshold.
@@ -25,6 +25,8 @@ pub const LAG_MAX: u64 = 10_000;
 pub const AT_RISK: &str = "BalsaQuorumAtRisk";
 /// The code of the health findings about lost, diverged or damaged data, and about a member's identity.
 pub const INTEGRITY: &str = "BalsaIntegrityProblem";
+/// The code of the health findings about disk space and the quota.
+pub const DISK_FILLING: &str = "BalsaDiskFilling";
 /// A member counts as reachable if this node heard from it within this many milliseconds.
 const REACHED_MS: u64 = 3_000;
 const HEALTHY: &str = "The cluster is healthy.";
@@ -182,6 +184,19 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// Returns the fault's name in the API, such as `disk_full`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Fault::DiskFull => "disk_full",
+            Fault::DiskStalled => "disk_stalled",
+            Fault::Behind => "behind",
+            Fault::Partitioned => "partitioned",
+            Fault::DiskSlow => "disk_slow",
+            Fault::StoreDamaged => "store_damaged",
+            Fault::Other => "other",
+        }
+    }
+
     /// Describes a member's fault as a phrase that follows the member's name, such as "has a full disk and
     /// acknowledges no writes".
     pub fn describe(self) -> &'static str {
@@ -198,7 +213,8 @@ impl Fault {
 }
 
 impl Diagnostics {
-    fn fault_of(&self, member: &Member) -> Option<Fault> {
+    /// Returns the most pressing fault of a member that responds.
+    pub fn fault_of(&self, member: &Member) -> Option<Fault> {
         self.faults.iter().find(|found| found.id == member.id).map(|found| found.fault)
     }
 }
@@ -398,9 +414,9 @@ fn no_leader_for_lack_of_space(low: &[&Member], place: &Place) -> (Verdict, Vec<
 
     let steps = steps_to_enlarge(low, place);
     let sentence = format!(
-        "Free space on the {disks}. Writes resume automatically once an eighth more than `disk_headroom_bytes` is free."
+        "Free space on the {disks}. Writes resume automatically once more than `disk_headroom_bytes` is free."
     );
-    let finding = Finding::new("BalsaDiskFilling", Tone::Bad, low, sentence, steps);
+    let finding = Finding::new(DISK_FILLING, Tone::Bad, low, sentence, steps);
     (Verdict::new(Tone::Bad, "This node knows no leader.", text), vec![finding])
 }
 
@@ -482,7 +498,7 @@ fn with_leader(
     if let Some(why) = &seen.storage_full {
         let sentence = format!("New data is rejected: {why}.");
         let steps = steps_to_free_space(&low, diagnostics, platform.place);
-        findings.push(Finding::new("BalsaDiskFilling", Tone::Bad, &low, sentence, steps));
+        findings.push(Finding::new(DISK_FILLING, Tone::Bad, &low, sentence, steps));
     }
 
     if !silent.is_empty() {
@@ -500,7 +516,7 @@ fn with_leader(
         for member in low.iter().filter(|member| diagnostics.fault_of(member) != Some(Fault::DiskFull)) {
             let sentence = format!("The disk of slot {} is nearly full.", member.slot);
             let steps = steps_to_free_space(&[member], diagnostics, platform.place);
-            findings.push(Finding::new("BalsaDiskFilling", Tone::Warning, &[member], sentence, steps));
+            findings.push(Finding::new(DISK_FILLING, Tone::Warning, &[member], sentence, steps));
         }
     }
 

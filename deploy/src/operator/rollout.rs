@@ -127,7 +127,7 @@ fn obstacle<'a>(observed: &Observed, pod: &'a Pod) -> Option<&'a str> {
 
     pod.problem
         .as_deref()
-        .or(is_unreachable.then_some("the leader cannot reach it"))
+        .or(is_unreachable.then_some("it does not acknowledge the leader's writes"))
         .or(is_healthy.then_some("its member is healthy, but the Pod is not ready"))
 }
 

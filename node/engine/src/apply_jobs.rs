@@ -42,6 +42,8 @@ pub enum ApplyJob<T: Tickets> {
     ReleaseMemory,
     /// Try to repair a damaged store from this node's own files, unless a snapshot is arriving.
     Recheck(Replay),
+    /// Delete the store's rows to make room for a snapshot.
+    Discard,
     /// Open a snapshot for a peer, unless one is already being sent to it.
     BeginSnapshot {
         /// The peer that needs the snapshot.
@@ -99,7 +101,7 @@ impl<T: Tickets> ApplyQueue<T> {
         match job {
             // Renewing the store's read view is urgent, because the old view pins data files that compaction
             // replaced, and a flush may be waiting for their disk space.
-            ApplyJob::Flushed(_) | ApplyJob::RenewView => self.urgent.push_back(job),
+            ApplyJob::Flushed(_) | ApplyJob::RenewView | ApplyJob::Discard => self.urgent.push_back(job),
             job => self.others.push_back(job),
         }
     }
@@ -181,6 +183,9 @@ pub enum JobError {
     /// The store could not switch to the result of a finished flush.
     #[error("a flush of the store failed: {0}")]
     Flushed(#[source] StoreError),
+    /// The store could not delete its rows.
+    #[error("cannot delete the outdated store: {0}")]
+    Discard(#[source] StoreError),
     /// The store could not start staging a snapshot.
     #[error("cannot receive a snapshot: {0}")]
     Receive(#[source] StoreError),
@@ -284,6 +289,7 @@ impl StoreWriter {
                 Ok(Outcome::default())
             }
             ApplyJob::Recheck(replay) => self.recheck(&replay),
+            ApplyJob::Discard => self.discard(),
             ApplyJob::BeginSnapshot { to } => {
                 let index = begin_snapshot(self.store(), to);
                 Ok(Outcome { event: Some(Event::SnapshotBegun { to, index }), ..Outcome::default() })
@@ -306,6 +312,10 @@ impl StoreWriter {
 
     fn finish_flush<T: Tickets>(&mut self, index: u64) -> Result<Outcome<T>, JobError> {
         self.stage.store_mut().handle_flushed(index).map_err(JobError::Flushed)?;
+        if self.store().is_discarded() {
+            return Ok(Outcome::default());
+        }
+
         Ok(Outcome {
             event: Some(Event::Flushed(Index(index))),
             next: Some(ApplyJob::Sweep),
@@ -348,6 +358,23 @@ impl StoreWriter {
             next: Some(ApplyJob::Apply(self.stage.take_deferred())),
             ..Outcome::default()
         })
+    }
+
+    fn discard<T: Tickets>(&mut self) -> Result<Outcome<T>, JobError> {
+        // Only one replacement may be staged at a time. The sender starts its transfer again.
+        self.incoming = IncomingSnapshot::default();
+        self.space_backoff = SpaceBackoff::default();
+
+        // The engine repeats the request while the files are there.
+        if let Err(error) = self.stage.store_mut().discard()
+            && !error.is_disk_full()
+        {
+            return Err(JobError::Discard(error));
+        }
+
+        let was_intact = !std::mem::replace(&mut self.is_damage_reported, true);
+        let event = was_intact.then(|| Event::StoreDamaged { applied: Index(self.store().applied_index()) });
+        Ok(Outcome { event, ..Outcome::default() })
     }
 
     fn receive_offer<T: Tickets>(&mut self, from: NodeId, offer: Offer) -> Result<Outcome<T>, JobError> {

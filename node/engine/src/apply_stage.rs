@@ -9,6 +9,7 @@ use super::evidence::Digests;
 use super::message::{ForwardResult, PeerMessage};
 use super::request::{WriteError, response_to_retry};
 use super::snapshot_frame::{FrameError, decode_meta, encode_meta};
+use super::storage::Disks;
 use balsa_log::{DiskDir, durable_file};
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Entry, EntryKind, Index, NodeId};
@@ -108,7 +109,7 @@ impl<T: Tickets> Applied<T> {
 
 impl ApplyStage {
     /// Creates the apply stage for an open store in the data directory `dir`. Snapshots are received only
-    /// while the disk has more than `headroom_bytes` free, so that they cannot use up the space that the log
+    /// while most of `headroom_bytes` is free, so that they cannot use up the space that the log
     /// and flushes need.
     pub fn new(store: Store, dir: DiskDir, headroom_bytes: u64) -> ApplyStage {
         let digests = current_digest(&store);
@@ -117,7 +118,7 @@ impl ApplyStage {
 
     /// Returns whether the disk has enough free space to receive more snapshot data.
     pub fn has_room(&self) -> bool {
-        self.free_bytes() > self.headroom_bytes
+        self.free_bytes() > Disks::growth_floor_bytes(self.headroom_bytes)
     }
 
     /// Returns the free space on the disk in bytes, or 0 if it is unknown.

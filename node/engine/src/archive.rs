@@ -55,8 +55,8 @@ impl Archived {
         }
     }
 
-    /// Returns whether a file of `bytes` fits below `max_bytes`, on a disk that has `spare_bytes` free beyond
-    /// its headroom.
+    /// Returns whether a file of `bytes` fits below `max_bytes`, on a disk that has `spare_bytes` free for
+    /// growing files.
     pub(crate) fn has_space_for(&self, bytes: u64, max_bytes: u64, spare_bytes: u64) -> bool {
         // The archive leaves at least as much free space as it takes.
         self.bytes() + bytes <= max_bytes.min(spare_bytes.saturating_sub(bytes))

@@ -52,7 +52,7 @@ pub enum BootError {
     /// The store could not be opened.
     #[error("the store cannot be opened: {}{}", .0, store_advice(.0))]
     Store(#[from] StoreError),
-    /// The store is behind the start of the log, so the missing state cannot be replayed.
+    /// The store is behind the start of the log, and there is no other voter to supply the missing state.
     #[error(
         "the store ends at index {store}, but the log begins only after {log}: state is missing{}",
         DATA_LOSS_ADVICE
@@ -107,9 +107,6 @@ pub struct BootConfig {
     pub log: LogConfig,
     /// The store's settings.
     pub store: StoreConfig,
-    /// The free disk space to keep in reserve, in bytes. With less free space than this, snapshots are not
-    /// received; with less than half of it, the log stops accepting entries.
-    pub disk_headroom_bytes: u64,
 }
 
 /// The recovered components of a node.
@@ -167,14 +164,28 @@ pub fn open(dir: &DiskDir, state: Arc<dyn RowStore>, config: &BootConfig) -> Res
     // This comes first, because it frees disk space.
     let archive = balsa_log::Archive::new(log_folder(dir));
     let (mut log, mut recovered) = Log::open(log_folder(dir), config.log.clone(), identity(config))?;
-    let store = Store::open_for_repair(state, config.store.clone())?;
+    let mut store = Store::open_for_repair(state, config.store.clone())?;
 
     // A store that could not be loaded needs a snapshot from which the log continues.
     let is_unloaded = store.damage().is_some() && store.applied_index() == 0;
-    let applied = if is_unloaded { recovered.start.index } else { Index(store.applied_index()) };
+    let mut applied = if is_unloaded { recovered.start.index } else { Index(store.applied_index()) };
+
+    // So does a store that is older than the log, as after it was restored alone, or deleted for a snapshot.
+    let mut missing_state = None;
+    let is_reset = match reset_log_to_installed_snapshot(dir, applied, &mut recovered) {
+        Err(error @ BootError::StateMissing { store: end, log: start }) => {
+            store = store.into_unloaded(format!(
+                "the store ends at index {end}, but the log begins only after {start}"
+            ))?;
+            applied = start;
+            missing_state = Some(error);
+            false
+        }
+        result => result?,
+    };
 
     // Complete an interrupted snapshot installation, on disk too.
-    if reset_log_to_installed_snapshot(dir, applied, &mut recovered)? {
+    if is_reset {
         log.append(&balsa_log::LogWrite {
             hard_state: Some(recovered.hard_state),
             entries: &[],
@@ -213,11 +224,14 @@ pub fn open(dir: &DiskDir, state: Arc<dyn RowStore>, config: &BootConfig) -> Res
     if is_sole_voter && mark.as_ref().is_some_and(|mark| !mark.has_lost_data && mark.proves_loss(&raft)) {
         return Err(BootError::TailLost { log: last });
     }
+    if let Some(error) = missing_state.filter(|_| is_sole_voter) {
+        return Err(error);
+    }
 
     Ok(Booted {
         raft,
-        log: LogStage::new(log, archive, config.disk_headroom_bytes / 2),
-        apply: ApplyStage::new(store, dir.clone(), config.disk_headroom_bytes),
+        log: LogStage::new(log, archive, config.engine.disk_headroom_bytes, config.engine.overlay_bytes),
+        apply: ApplyStage::new(store, dir.clone(), config.engine.disk_headroom_bytes),
         clock,
         mark,
         mark_file,

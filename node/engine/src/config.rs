@@ -49,9 +49,13 @@ pub struct EngineConfig {
     pub log_hold_bytes: usize,
     /// The disk space for entries that a member needs after its snapshot, in bytes.
     pub log_archive_bytes: u64,
+    /// The size of the log's segment files, in bytes.
+    pub log_segment_bytes: u64,
+    /// The size at which the store's overlay (memtable) is flushed, in bytes.
+    pub overlay_bytes: u64,
     /// The free space below which a disk counts as low, in bytes.
     pub disk_headroom_bytes: u64,
-    /// The store size on disk at which writes that need space are rejected, in bytes. 0 means no quota.
+    /// The limit on the store's keys and history, in bytes. 0 means no quota.
     pub quota_bytes: u64,
     /// The maximum number of concurrent outgoing snapshots. Further peers that need a snapshot wait.
     pub max_snapshots: usize,

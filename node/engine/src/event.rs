@@ -219,6 +219,8 @@ pub enum Effect<T: Tickets> {
     /// Try to repair the damaged store from this node's own files, and report a success with
     /// [`Event::StoreResumed`].
     Recheck(Replay),
+    /// Delete the store's rows, and report that with [`Event::StoreDamaged`].
+    DiscardStore,
     /// Open a snapshot of the store for a peer, or resume the transfer that is already in progress.
     BeginSnapshot {
         /// The peer that needs the snapshot.
@@ -394,10 +396,14 @@ pub enum Origin<T: Tickets> {
 pub struct Space {
     /// Free space on the disk, in bytes.
     pub free_bytes: u64,
-    /// The size of the store on disk, in bytes.
+    /// The size of the store's current files, in bytes.
     pub store_bytes: u64,
+    /// The size of all files of the store, including those that are staged or replaced, in bytes.
+    pub store_directory_bytes: u64,
     /// The size on disk of the entry batches in the Raft log, in bytes.
     pub log_bytes: u64,
+    /// The size of all files of the log, including empty segments and the archive, in bytes.
+    pub log_directory_bytes: u64,
     /// Whether the store lacks the space to compact its files
     /// ([`balsa_store::row_store::RowStore::is_full`]).
     pub is_store_full: bool,

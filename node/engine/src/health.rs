@@ -42,8 +42,8 @@ impl<T: Tickets> Engine<T> {
     /// changed.
     pub(super) fn review_health(&mut self) {
         let state = OwnState {
-            free_bytes: self.storage.free_bytes(self.config.id),
-            is_low_on_disk: self.storage.is_low(self.config.id),
+            is_log_full: self.disks.is_log_full(),
+            is_short_of_space: self.disks.may_stall_log(),
             disconnected: self.other_members().difference(self.connections.peers()).copied().collect(),
             repair_index: self.repair.needed(),
         };
@@ -137,7 +137,8 @@ impl<T: Tickets> Engine<T> {
         self.health.find_partitions(self.now_ms, &voters);
     }
 
-    fn is_behind(&self, id: NodeId) -> bool {
+    /// As leader, returns whether a member has lacked an entry for several seconds.
+    pub(super) fn is_behind(&self, id: NodeId) -> bool {
         self.raft.peer_status(id).is_some_and(|peer| self.health.is_behind(peer.matched))
     }
 

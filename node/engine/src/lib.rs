@@ -98,6 +98,7 @@ mod log_release;
 mod archive;
 
 mod snapshots;
+mod space_report;
 
 pub mod snapshot_frame;
 
@@ -113,8 +114,6 @@ mod expiry;
 mod levels;
 
 pub mod storage;
-
-mod space;
 
 // Disks that are damaged or have lost data.
 mod repair;
@@ -160,8 +159,7 @@ use crate::repair::Repair;
 use crate::retention::Retention;
 use crate::shutdown::Shutdown;
 use crate::snapshots::OutgoingSnapshots;
-use crate::space::SpacePolicy;
-use crate::storage::Storage;
+use crate::storage::{Disks, Storage};
 use crate::writes::Writes;
 use balsa_log::LogStart;
 use balsa_raft::ready::SnapshotMeta;
@@ -220,8 +218,8 @@ pub struct Engine<T: Tickets> {
     freshness: Freshness,
     expiry: Expiry,
     levels: Levels,
+    disks: Disks,
     storage: Storage,
-    space_policy: SpacePolicy,
     repair: Repair,
     integrity: Integrity,
 
@@ -243,8 +241,6 @@ impl<T: Tickets> Engine<T> {
     ) -> Engine<T> {
         let last_request_id = config.incarnation << 12;
         let applied = raft.applied_index();
-        let mut space_policy = SpacePolicy::default();
-        space_policy.note_history(0, &hints.history);
 
         let mut engine = Engine {
             writes: Writes::new(last_request_id),
@@ -262,8 +258,8 @@ impl<T: Tickets> Engine<T> {
             freshness: Freshness::default(),
             expiry: Expiry::default(),
             levels: Levels::new(),
-            storage: Storage::new(config.id, config.disk_headroom_bytes, config.quota_bytes),
-            space_policy,
+            disks: Disks::new(&config),
+            storage: Storage::default(),
             repair: Repair::default(),
             integrity: Integrity::default(),
             load: Load::default(),
@@ -281,6 +277,7 @@ impl<T: Tickets> Engine<T> {
             status_changed: true,
         };
 
+        engine.follow_store_size(0);
         engine.membership_changed();
         engine.start_integrity(mark);
         engine
@@ -446,7 +443,7 @@ impl<T: Tickets> Engine<T> {
         self.raft.handle_applied(index.min(self.raft.handed_out_index()));
 
         self.storage.note_applied(index);
-        self.follow_space_policy();
+        self.compact_expired_history();
     }
 
     /// Records the store's new state, after it has applied entries or installed a snapshot, and completes
@@ -456,9 +453,9 @@ impl<T: Tickets> Engine<T> {
             tracing::info!(node = %self.config.id, level = hints.feature_level, "the cluster's feature level was raised");
             self.status_changed = true;
         }
-        self.space_policy.note_history(self.now_ms, &hints.history);
         self.applied = applied;
-        self.hints = hints;
+        let previous = std::mem::replace(&mut self.hints, hints);
+        self.follow_store_size(previous.history.compacted);
 
         self.levels.note_applied(applied);
         self.expiry.note_applied(applied);

@@ -4,21 +4,21 @@
 //! [`Retention`](crate::retention::Retention) decides how much of the log this node no longer needs itself.
 //! The leader also [keeps entries for its live peers](crate::snapshots), in memory or in the
 //! [archive](crate::archive).
+//!
+//! Every sync takes a whole disk block, however small its entries are, so all limits count the log's files too.
 
 use crate::archive::ArchiveFile;
 use crate::event::{ArchiveJob, ArchiveRead, Effect, LogJob, Tickets};
 use crate::retention::LogState;
-use crate::storage::LOG_STEP_BYTES;
+use crate::storage::Disks;
 use crate::{Engine, log_start};
+use balsa_log::SEGMENTS_MIN;
 use balsa_raft::message::{Body, Message};
 use balsa_raft::{Entry, Index, NodeId};
 
 /// The maximum size of an archive file, which bounds the delay of log writes. A flush that releases more
 /// fills further files after the next log writes.
 const FILE_BYTES_MAX: usize = 48 << 20;
-/// The factor by which the log's files may exceed the log's size limits. Every sync uses a whole disk block,
-/// however small its entries are.
-const LOG_FILES_TO_ENTRIES: u64 = 8;
 
 impl<T: Tickets> Engine<T> {
     /// Drops old log entries after the store has become durable up to `index`.
@@ -27,29 +27,63 @@ impl<T: Tickets> Engine<T> {
         self.release_flushed_log();
     }
 
-    /// Frees the space that the log takes needlessly. Call this after each measurement of a low disk, because
-    /// no write may come to cause a flush, and small entries take far more space than their changes.
-    pub(super) fn shrink_log(&mut self, free_bytes: u64) {
-        // Only whole segments can go, and a repair may have to replay the log.
-        if self.storage.log_file_bytes() > LOG_STEP_BYTES && !self.repair.is_damaged() {
-            self.release_flushed_log();
+    /// Keeps the log's files within their limit. Call this after each measurement, because small entries take
+    /// far more space than their changes, and so cause no flush by themselves.
+    pub(super) fn limit_log(&mut self) {
+        let Some(space) = self.disks.own_space() else { return };
+        let is_short = self.is_log_space_short();
+        let segment_bytes = self.config.log_segment_bytes;
 
-            // A flush that does not fit would make this node unready.
-            let flush_fits = free_bytes > LOG_STEP_BYTES + 2 * self.hints.history.unflushed_bytes;
-            if flush_fits && self.retention.durable() < self.raft.applied_index() {
-                self.effects.push(Effect::Flush);
+        // Only whole segments can go, and a repair may have to replay the log.
+        let limit_bytes = if is_short { segment_bytes } else { self.log_limit_bytes() };
+        if space.log_bytes > limit_bytes && !self.repair.is_damaged() {
+            // The newer half stays if there is space, for a member that is away for a moment.
+            let applied = self.raft.applied_index();
+            let wanted =
+                if is_short { applied } else { Index(self.raft.first_index().0.midpoint(applied.0)) };
+
+            let durable = self.retention.durable();
+            self.release_up_to(wanted.min(durable).min(applied));
+            if durable < wanted && durable < self.raft.first_index() {
+                self.flush_if_it_fits();
             }
         }
-        self.effects.push(Effect::Log(LogJob::DeleteSpares));
+
+        if is_short && space.log_directory_bytes / segment_bytes > SEGMENTS_MIN {
+            self.effects.push(Effect::Log(LogJob::DeleteSpares));
+        }
+    }
+
+    /// Returns the size up to which the log may grow for members that are running, in bytes.
+    pub(super) fn log_hold_bytes(&self) -> usize {
+        let allowance_bytes = self.log_allowance_bytes().max(self.config.log_segment_bytes);
+        self.config.log_hold_bytes.min(usize::try_from(allowance_bytes).unwrap_or(usize::MAX))
+    }
+
+    /// Returns the size at which the log's older half is released.
+    fn log_limit_bytes(&self) -> u64 {
+        let unflushed_bytes = (2 * self.config.overlay_bytes).max(self.config.log_segment_bytes);
+        unflushed_bytes.saturating_add(self.config.log_margin_bytes as u64)
+    }
+
+    /// Returns whether the store needs the space that the log would usually take.
+    fn is_log_space_short(&self) -> bool {
+        self.log_allowance_bytes() < self.log_limit_bytes() || self.disks.is_low(self.config.id)
     }
 
     /// Drops the flushed entries that neither this node nor a live peer needs.
     fn release_flushed_log(&mut self) {
-        let is_low_on_disk = self.storage.is_low(self.config.id);
-        let Some(flushed) = self.retention.releasable_after_flush(self.log_state(), is_low_on_disk) else {
-            return;
-        };
+        // Releasing less than a segment frees no space.
+        let exceeds_segment =
+            self.disks.own_space().is_some_and(|space| space.log_bytes > self.config.log_segment_bytes);
+        let is_short = exceeds_segment && self.is_log_space_short();
+        if let Some(flushed) = self.retention.releasable_after_flush(self.log_state(), is_short) {
+            self.release_up_to(flushed);
+        }
+    }
 
+    /// Drops the entries up to `flushed`, as far as no live peer needs them.
+    fn release_up_to(&mut self, flushed: Index) {
         // Entries that live followers still need leave memory only if they go to the archive.
         let archived = self.try_archive(flushed);
         let limit = archived.or(self.log_release_limit());
@@ -76,9 +110,12 @@ impl<T: Tickets> Engine<T> {
     }
 
     /// Returns the log size that counts against its limits, in bytes: the larger of its entries' size in
-    /// memory and its scaled-down size on disk.
+    /// memory and its size on disk. The oldest segment does not count, because it is partly released.
     pub(super) fn log_bytes(&self) -> usize {
-        let files = self.storage.log_file_bytes() / LOG_FILES_TO_ENTRIES;
+        let files = self
+            .disks
+            .own_space()
+            .map_or(0, |space| space.log_bytes.saturating_sub(self.config.log_segment_bytes));
         self.raft.log_bytes().max(usize::try_from(files).unwrap_or(usize::MAX))
     }
 
@@ -97,10 +134,14 @@ impl<T: Tickets> Engine<T> {
         if let Some(last) = self.archived.last_index() {
             let needs_archive =
                 |id: NodeId| self.raft.peer_status(id).is_some_and(|peer| peer.matched < last);
-            if self.other_members().into_iter().any(|id| self.is_alive(id) && needs_archive(id)) {
+            let behind: Vec<NodeId> =
+                self.other_members().into_iter().filter(|id| needs_archive(*id)).collect();
+            if behind.iter().any(|id| self.is_alive(*id)) {
                 self.archived.note_needed(self.now_ms);
             }
-            if self.storage.is_low(self.config.id) || self.archived.is_abandoned(self.now_ms) {
+
+            let is_useless = behind.is_empty() || self.archived.is_abandoned(self.now_ms);
+            if is_useless || self.disks.is_low(self.config.id) {
                 self.drop_archive();
             }
         }
@@ -133,13 +174,13 @@ impl<T: Tickets> Engine<T> {
         (self.first_retained()..self.raft.first_index()).contains(&index)
     }
 
-    /// Returns whether a follower drops this append to bound its memory, because the leader's archive can
+    /// Returns whether a follower drops this append to bound its memory and its log, because the leader's archive can
     /// deliver entries faster than they are applied. No client waits for entries that are already committed,
     /// and the leader sends them again.
     pub(super) fn is_catching_up_too_fast(&self, message: &Message) -> bool {
         let Body::Append { entries, commit, .. } = &message.body else { return false };
         let is_committed = entries.last().is_some_and(|last| last.index <= *commit);
-        if !is_committed || self.raft.log_bytes() <= self.config.log_hold_bytes / 2 {
+        if !is_committed || self.raft.log_bytes() <= self.log_hold_bytes() / 2 {
             return false;
         }
 
@@ -157,7 +198,7 @@ impl<T: Tickets> Engine<T> {
     }
 
     /// Drops the log's entries up to `to` from memory and from the disk. Returns whether there were any.
-    fn release_log(&mut self, to: Index) -> bool {
+    pub(super) fn release_log(&mut self, to: Index) -> bool {
         let meta = self.raft.snapshot_meta_at(to).filter(|meta| meta.index >= self.raft.first_index());
         let Some(meta) = meta else { return false };
         self.raft.compact(to);
@@ -180,10 +221,11 @@ impl<T: Tickets> Engine<T> {
         let last = entries.last()?.index;
         let bytes = entries.iter().map(Entry::size_bytes).sum::<usize>() as u64;
 
-        let free_bytes = self.storage.free_bytes(self.config.id).unwrap_or(u64::MAX);
-        let spare_bytes = free_bytes.saturating_sub(self.config.disk_headroom_bytes);
+        let free_bytes = self.disks.free_bytes(self.config.id).unwrap_or(u64::MAX);
+        let spare_bytes =
+            free_bytes.saturating_sub(Disks::growth_floor_bytes(self.config.disk_headroom_bytes));
         let fits = self.archived.has_space_for(bytes, self.config.log_archive_bytes, spare_bytes);
-        if !fits || self.storage.is_low(self.config.id) {
+        if !fits || self.disks.is_low(self.config.id) {
             return None;
         }
 

@@ -7,6 +7,7 @@
 
 use super::event::{ArchiveJob, ArchiveRead, LogJob};
 use super::flush_stage::StoreFullFlag;
+use super::storage::Disks;
 use balsa_log::{Archive, Log, LogError, LogWrite, NextSegment};
 use balsa_raft::ready::PersistToken;
 use std::collections::VecDeque;
@@ -29,7 +30,10 @@ pub struct LogStage {
     log: Log,
     archive: Archive,
     archive_reads: Vec<ArchiveRead>,
-    headroom_bytes: u64,
+    /// The free space at which no more entries are appended.
+    floor_bytes: u64,
+    /// The free space that another preallocated segment must leave.
+    keep_free_bytes: u64,
     store_full_flag: StoreFullFlag,
     /// The number of bytes that may be appended before free disk space is checked again.
     bytes_until_space_check: usize,
@@ -39,15 +43,20 @@ pub struct LogStage {
 }
 
 impl LogStage {
-    /// Creates the log stage for an open log. Entries are appended only while the disk has more than
-    /// `headroom_bytes` free. The headroom is reserved for store flushes and for persisting Raft votes,
+    /// Creates the log stage for an open log. Entries are appended only while more than half of
+    /// the headroom is free. The rest is reserved for store flushes and for persisting Raft votes,
     /// although a vote still waits behind entries that were queued before it.
-    pub fn new(log: Log, archive: Archive, headroom_bytes: u64) -> LogStage {
+    pub fn new(log: Log, archive: Archive, headroom_bytes: u64, overlay_bytes: u64) -> LogStage {
+        // Only a flush lets the log shrink again, so both overlays must fit, however small the headroom is.
+        let floor_bytes = Disks::log_floor_bytes(headroom_bytes);
+        let keep_free_bytes = Disks::growth_floor_bytes(headroom_bytes).max(floor_bytes + 2 * overlay_bytes);
+
         LogStage {
             log,
             archive,
             archive_reads: Vec::new(),
-            headroom_bytes,
+            floor_bytes,
+            keep_free_bytes,
             store_full_flag: StoreFullFlag::default(),
             bytes_until_space_check: 0,
             is_preallocation_paused: false,
@@ -101,11 +110,11 @@ impl LogStage {
         Ok(Progress { durable, full })
     }
 
-    /// Returns whether `bytes` of entries may be appended, which requires more free disk space than the
-    /// headroom.
+    /// Returns whether `bytes` of entries may be appended, which requires more free disk space than half
+    /// of the headroom.
     fn has_headroom(&mut self, bytes: usize) -> Result<bool, LogError> {
         if bytes > self.bytes_until_space_check {
-            if self.log.free_bytes()? <= self.headroom_bytes {
+            if self.log.free_bytes()? <= self.floor_bytes {
                 return Ok(false);
             }
             self.bytes_until_space_check = bytes.max(SPACE_CHECK_INTERVAL_BYTES);
@@ -202,7 +211,7 @@ impl LogStage {
         if self.is_preallocation_paused {
             return Ok(None);
         }
-        match self.log.next_segment() {
+        match self.log.next_segment(self.keep_free_bytes) {
             Err(LogError::Full { .. }) => {
                 // A full disk only pauses preallocation. The next log write reports the full disk if that
                 // write does not fit.

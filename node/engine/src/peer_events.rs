@@ -33,9 +33,11 @@ impl<T: Tickets> Engine<T> {
             } => {
                 self.note_etcd_address(from, etcd_address);
                 self.handle_introduction(from, peer_address, build);
-                self.note_disk(from, is_low_on_disk, free_bytes);
                 self.note_report(from, report);
+
+                let space = state.as_ref().and_then(|state| state.space);
                 self.handle_state_report(from, state.map(|state| *state));
+                self.note_disk(from, is_low_on_disk, free_bytes, space);
             }
             PeerMessage::Standing { members, time } => {
                 if self.raft.leader() == Some(from) {
@@ -123,8 +125,10 @@ impl<T: Tickets> Engine<T> {
             return;
         }
 
-        // A follower whose store cannot keep up drops appends, so that its log stays bounded.
-        if self.repair.must_drop(&message, &self.raft, self.config.log_hold_bytes)
+        // A follower whose store or disk cannot keep up drops appends, so that its log stays bounded.
+        let has_entries = matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty());
+        if (has_entries && self.is_log_blocked())
+            || self.repair.must_drop(&message, &self.raft, || self.log_bytes() > self.log_hold_bytes())
             || self.is_catching_up_too_fast(&message)
         {
             return;

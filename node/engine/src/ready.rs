@@ -83,7 +83,7 @@ impl<T: Tickets> Engine<T> {
 
         if self.raft.is_leader() {
             self.clock.start_leading(self.now_ms);
-            self.space_policy.start_leading(self.now_ms, self.hints.held);
+            self.storage.start_leading(self.now_ms, self.hints.held);
             // A new leader's log has every committed entry, but it does not know yet which those are.
             self.catch_up_with(self.raft.last_index());
         } else {

@@ -52,6 +52,7 @@ impl<T: Tickets> Engine<T> {
     /// Resumes service after a reload or a rebuild of the store.
     pub(super) fn handle_store_resumed(&mut self, applied: Index, durable: Index, time_ms: u64) {
         self.retention.note_store_replaced(durable);
+        self.finish_catch_up();
         self.finish_repair(applied, time_ms);
 
         // A backup may be waiting for a flush that the damage has ended.

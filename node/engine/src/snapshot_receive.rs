@@ -297,10 +297,10 @@ mod tests {
             };
             ApplyJob::ReceiveSnapshot { from: SENDER, offer }
         };
-        for (capacity, rejected_offers) in [(5_000, 0), (1_010, 8), (1_010, 16), (5_000, 0)] {
+        for (capacity, rejected_offers) in [(5_000, 0), (760, 8), (760, 16), (5_000, 0)] {
             disk.set_capacity(Some(capacity));
             assert_eq!((0..100).take_while(|_| !run(offer())).count(), rejected_offers);
-            disk.set_capacity(Some(1_000));
+            disk.set_capacity(Some(750));
             assert!(!run(ApplyJob::SnapshotChunk { from: SENDER, id: 1, sequence: 0, data: Bytes::new() }));
         }
     }

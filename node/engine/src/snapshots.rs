@@ -3,7 +3,7 @@
 //!
 //! A peer that installs a snapshot then needs the entries that follow it. If those were already released, it
 //! would need another snapshot, possibly forever. The leader therefore retains the entries that live peers
-//! need ([`Engine::log_release_limit`]), up to [`super::EngineConfig::log_hold_bytes`]. Beyond that limit it
+//! need ([`Engine::log_release_limit`]), up to [`Engine::log_hold_bytes`]. Beyond that limit it
 //! releases them anyway, to bound memory. While a peer catches up from a snapshot, it moves them to the
 //! [archive](crate::archive), and throttles writes only if that is full
 //! ([`Engine::is_throttled_for_snapshots`]).
@@ -21,9 +21,10 @@ use balsa_store::LeaderHints;
 
 impl<T: Tickets> Engine<T> {
     /// Starts a snapshot that the Raft core has requested for a peer. If too many snapshots are in progress,
-    /// the request fails, and the core repeats it when it next hears from the peer.
+    /// or the peer cannot hold one, the request fails, and the core repeats it when it next hears from the peer.
     pub(super) fn begin_snapshot(&mut self, to: NodeId) {
-        if self.repair.is_damaged() || self.snapshots_out.count_sending() >= self.config.max_snapshots {
+        let is_busy = self.snapshots_out.count_sending() >= self.config.max_snapshots;
+        if self.repair.is_damaged() || is_busy || self.is_too_small(to) {
             self.raft.handle_snapshot_sent(to, SnapshotOutcome::Failed);
             return;
         }
@@ -98,7 +99,7 @@ impl<T: Tickets> Engine<T> {
     /// Returns the highest index up to which the log can be released (compacted) without forcing a live peer
     /// to fetch a snapshot, or `None` if the peers impose no limit.
     pub(super) fn log_release_limit(&self) -> Option<Index> {
-        self.held_by_live_peers().filter(|_| self.log_bytes() <= self.config.log_hold_bytes)
+        self.held_by_live_peers().filter(|_| self.log_bytes() <= self.log_hold_bytes())
     }
 
     /// As leader, returns the highest index that all live peers have in their logs or are receiving in a
@@ -125,8 +126,12 @@ impl<T: Tickets> Engine<T> {
     /// Returns whether a write must be rejected for now (backpressure), so that the log is not compacted
     /// before a snapshot's receiver has caught up.
     pub(super) fn is_throttled_for_snapshots(&mut self, command: &[u8]) -> bool {
+        if self.snapshots_out.is_empty() {
+            return false;
+        }
+
         // The throttle starts at half of the limit. Beyond the limit, the entries are released anyway.
-        let hold_bytes = self.config.log_hold_bytes;
+        let hold_bytes = self.log_hold_bytes();
         let left_bytes = hold_bytes.saturating_sub(self.log_bytes());
         if left_bytes == 0 || left_bytes > hold_bytes / 2 {
             return false;
@@ -163,6 +168,9 @@ impl<T: Tickets> Engine<T> {
             SnapshotDecision::Stale if repairs => OfferDecision::Accept,
             SnapshotDecision::Stale => OfferDecision::Held,
         };
+        if decision == OfferDecision::Accept {
+            self.prepare_for_snapshot();
+        }
         self.effects.push(Effect::ReplyOffer { from, offer, decision });
     }
 
@@ -179,6 +187,7 @@ impl<T: Tickets> Engine<T> {
         }
 
         self.retention.note_store_replaced(index);
+        self.finish_catch_up();
         self.finish_repair(index, time_ms);
     }
 

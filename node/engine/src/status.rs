@@ -1,5 +1,7 @@
 //! The status that the engine publishes for the listeners, metrics and tests. Only the engine writes it.
 
+pub use crate::space_report::{Shortfall, SpaceReport};
+
 use crate::evidence::Notice;
 use balsa_raft::{Index, NodeId, Term};
 use balsa_store::{FIRST_LEVEL, HistorySize};
@@ -103,6 +105,8 @@ pub struct MemberStatus {
     pub heard_ms_ago: Option<u64>,
     /// The free disk space that the member last reported, in bytes.
     pub free_bytes: Option<u64>,
+    /// The sizes that the member last reported, while it is connected.
+    pub space: Option<SpaceReport>,
 }
 
 /// A point-in-time view of the engine's state.
@@ -167,17 +171,15 @@ pub struct Status {
     pub is_leader_disconnected: bool,
 }
 
-/// The capacity of a node's store, and the space that can be made in it.
+/// The limits of the store, and its size.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SpaceStatus {
-    /// The size at which the store reaches its quota, or its disk is nearly full.
+    /// The size at which the keys reach the quota, or fill the disks of a quorum.
     pub capacity_bytes: u64,
-    /// The part of the store that has been compacted, and will soon leave the disk.
-    pub returning_bytes: u64,
-    /// The history, which the leader drops if writes need its space.
+    /// The size of keys and history beyond which the leader drops history.
+    pub target_bytes: u64,
+    /// The sizes of this node's keys and history.
     pub history: HistorySize,
-    /// Whether that history is large enough to make room for a write that is rejected.
-    pub can_make_room: bool,
     /// The principals that this node, as leader, makes wait for space.
     pub throttled: Vec<String>,
 }

@@ -1,157 +1,286 @@
-//! Disk space: nodes report their free space, and the leader decides which writes to accept.
+//! Disk space: the leader keeps the store within what the members' volumes and the quota allow.
 //!
-//! A node's disk is *low* if its free space is below the headroom. While a quorum is not low, the leader
-//! accepts all writes, but transfers leadership if its own disk is low. If no such quorum exists, or the
-//! store has reached its quota, the leader rejects writes that need space (`command::needs_space`) and
-//! accepts those that free it. This works because the log accepts entries until half of the headroom is left.
+//! Each member [measures its disk](disk), and reports the *capacity* that it leaves for the store. The rule
+//! compares that with the store's logical size, which a compaction lowers at once:
+//! - A write that finds the store above its [target](budget) makes the leader drop the oldest history, except
+//!   that of running [undos]. So does a member that needs the room to catch up.
+//! - Writes that need space (`command::needs_space`) are rejected once the keys alone fill the capacity of a
+//!   quorum. All others use the headroom.
+//! - The files shrink some seconds after a compaction. If writers outrun that, the heavy ones are
+//!   [throttle]d.
 //!
-//! The space policy (`space/`) drops history to prevent that condition. This module gives it the
-//! measurements, and carries out its decisions.
+//! A member for which a snapshot does not fit [deletes its outdated store](catch_up), and the log has
+//! [its own limit](crate::log_release). All of this only chooses proposals, so members need not agree on it.
 
-mod usage;
+mod budget;
+mod catch_up;
+mod disk;
+mod throttle;
+mod undos;
 
 pub use crate::event::Space;
-pub(crate) use usage::{LOG_STEP_BYTES, Storage};
+pub(crate) use disk::Disks;
 
 use crate::Engine;
 use crate::event::{Effect, Tickets};
-use crate::space::{Compaction, Write};
-use crate::status::SpaceStatus;
-use balsa_raft::NodeId;
-use balsa_store::command::{Compact, Operation};
+use crate::status::{SpaceReport, SpaceStatus};
+use balsa_raft::{Index, NodeId};
+use balsa_store::command::{self, Compact, Operation};
+use budget::Budget;
 use bytes::Bytes;
+use catch_up::CatchUp;
+use throttle::Throttle;
+use undos::Undos;
+
+/// The interval at which a store that is short of space is flushed, so that its deletions count, in ms.
+const RECOUNT_MS: u64 = 5_000;
+/// The unflushed changes may take this fraction of the store's target, or of the free space. No overlay is
+/// flushed below the same fraction of its configured size.
+const UNFLUSHED_DIVISOR: u64 = 16;
+
+/// The state of the rule. Only a leader sees writes, but every node follows the budget for its status.
+#[derive(Debug, Default)]
+pub(crate) struct Storage {
+    budget: Budget,
+    /// The size of this node's keys and readable history.
+    data_bytes: u64,
+    /// The reason for rejecting writes that need space, if there is one.
+    full_reason: Option<String>,
+    /// The size of the writes that were admitted since the last measurement.
+    admitted_bytes: u64,
+    /// Present while heavy writers must wait.
+    throttle: Option<Throttle>,
+    undos: Undos,
+    /// The log index of the pending proposal to compact the history. At most one is pending.
+    compacting: Option<Index>,
+    next_recount_ms: u64,
+    catch_up: CatchUp,
+}
+
+/// The reason why the leader does not propose a write.
+pub(crate) enum Shortage {
+    /// The keys fill the store.
+    Full(String),
+    /// The write's principal must wait until compacted space has returned.
+    Throttled,
+}
+
+/// A write that needs space, or that may belong to an undo.
+#[derive(Clone, Debug, Default)]
+struct Write {
+    principal: String,
+    bytes: u64,
+    needs_space: bool,
+    /// Whether this is a batch of an operation such as an import or an undo.
+    is_bulk: bool,
+    /// The oldest revision that the later batches of an undo need.
+    reverts: Option<u64>,
+}
+
+impl Write {
+    /// Describes an encoded command, or returns `None` if it does not concern the rule.
+    fn of(encoded: &Bytes) -> Option<Write> {
+        let (_, command) = command::decode(encoded).ok()?;
+        let needs_space = command.needs_space();
+        let is_bulk = matches!(command.operation, Some(Operation::Bulk(_)));
+        let reverts = command.provenance.and_then(|provenance| provenance.reverts);
+        if !needs_space && !is_bulk && reverts.is_none() {
+            return None;
+        }
+
+        let principal = command.caller.map(|caller| caller.name).unwrap_or_default();
+        Some(Write { principal, bytes: encoded.len() as u64, needs_space, is_bulk, reverts })
+    }
+}
+
+impl Storage {
+    /// Returns the reason why the leader rejects writes that need space.
+    pub(crate) fn full_reason(&self) -> Option<&str> {
+        self.full_reason.as_deref()
+    }
+
+    /// Ends the pending compaction once the store has applied its index.
+    pub(crate) fn note_applied(&mut self, applied: Index) {
+        self.compacting.take_if(|proposed| *proposed <= applied);
+    }
+
+    /// Ends the pending compaction after a change of term or leader, which may have discarded the proposal.
+    pub(crate) fn forget_compaction(&mut self) {
+        self.compacting = None;
+    }
+
+    /// Takes over from another leader, which may have served the undo behind the store's hold.
+    pub(crate) fn start_leading(&mut self, now_ms: u64, held: Option<u64>) {
+        self.undos = Undos::inherited(now_ms, held);
+    }
+
+    /// Returns the newest revision that may be compacted for space. Running undos are spared, unless writers
+    /// have waited too long for them.
+    fn newest_droppable(&self, now_ms: u64) -> u64 {
+        let is_overdue = self.throttle.as_ref().is_some_and(|throttle| throttle.is_overdue(now_ms));
+        let held = self.undos.oldest_revision().filter(|_| !is_overdue);
+        held.map_or(u64::MAX, |revision| revision.saturating_sub(1))
+    }
+}
 
 impl<T: Tickets> Engine<T> {
-    /// Handles a new measurement of this node's disk usage.
+    /// Handles a new measurement of this node's disk.
     pub(super) fn handle_space(&mut self, space: Space) {
-        // The measurement is judged by the state that the disk had before it.
-        let was_low = self.storage.is_low(self.config.id);
-        let enough_bytes = self.storage.enough_free_bytes();
-        let archive_bytes = self.archived.bytes();
-
-        let must_report = self.storage.note_own_disk(self.now_ms, space, archive_bytes);
-        let is_low = self.storage.is_low(self.config.id);
-        let free_bytes = space.free_bytes;
-        if is_low && !was_low {
-            let headroom = self.config.disk_headroom_bytes;
-            tracing::warn!(node = %self.config.id, free_bytes, headroom, "the disk is nearly full");
-        } else if was_low && !is_low {
-            tracing::info!(node = %self.config.id, free_bytes, "the disk has enough free space again");
-        }
-        if must_report {
-            self.introduce_to_all();
-        }
-        if is_low {
-            self.shrink_log(free_bytes);
+        let was_low = self.disks.is_low(self.config.id);
+        self.disks.measure(space, Some(&self.hints.history).filter(|_| !self.repair.is_damaged()));
+        let is_low = self.disks.is_low(self.config.id);
+        if is_low != was_low {
+            self.report_low_disk(is_low, space.free_bytes);
         }
 
-        // The policy comes first, because a store at its quota is not full while the policy can make room.
-        let measurement =
-            self.storage.measurement(space, enough_bytes, archive_bytes, self.raft.membership());
-        self.space_policy.measure(self.now_ms, measurement);
-        self.update_storage_full();
-        self.follow_space_policy();
+        self.update_budget();
+        self.review_throttle();
+        self.review_catch_up();
+        self.limit_log();
+        self.maybe_recount();
+        self.compact_for_lagging_members();
     }
 
-    /// Records another node's report of its disk space.
-    pub(super) fn note_disk(&mut self, from: NodeId, is_low: bool, free_bytes: u64) {
+    /// Records another node's report of its disk.
+    pub(super) fn note_disk(
+        &mut self,
+        from: NodeId,
+        is_low: bool,
+        free_bytes: u64,
+        report: Option<SpaceReport>,
+    ) {
         let is_member = self.directory.get(from).is_some();
-        if self.storage.note_other_disk(from, is_member, is_low, free_bytes) {
-            self.update_storage_full();
+        self.disks.note_other(from, is_member, is_low, free_bytes, report);
+        self.update_budget();
+    }
+
+    /// Follows a change of the store's hints. `compacted` is the oldest readable revision before it.
+    pub(super) fn follow_store_size(&mut self, compacted: u64) {
+        let history = &self.hints.history;
+        self.storage.data_bytes = history.data_bytes();
+        let Some(space) = self.disks.own_space() else { return };
+
+        // A flush must always fit, and only a flush shows which of its changes have become history.
+        let target_bytes = self.target_bytes();
+        let unflushed_bytes_max = target_bytes.min(2 * space.free_bytes).max(self.config.overlay_bytes);
+        let is_large = history.unflushed_bytes > unflushed_bytes_max / UNFLUSHED_DIVISOR;
+
+        // Compacted rows also leave the files only with a flush.
+        let is_short = space.store_bytes > target_bytes.min(self.disks.own_capacity_bytes()) / 2;
+        if !history.is_flushing && (is_large || (is_short && history.compacted > compacted)) {
+            self.flush_if_it_fits();
+        }
+        self.update_full();
+    }
+
+    /// Recomputes the budget from the disks of the members that are running.
+    pub(super) fn update_budget(&mut self) {
+        let members = self.directory.members.iter().map(|member| NodeId(member.id));
+        let running = members.filter(|id| self.is_running(*id));
+        let disks = running.filter_map(|id| {
+            let report = self.space_report_of(id)?;
+            let needs_snapshot = report.has_discarded_store || self.snapshots_out.contains(id);
+            Some(budget::MemberDisk { id, report, is_behind: needs_snapshot || self.is_behind(id) })
+        });
+
+        self.storage.budget = Budget::new(self.config.quota_bytes, disks.collect(), self.raft.membership());
+        self.update_full();
+    }
+
+    /// As leader, decides whether there is space for a command, and makes room for the next ones.
+    pub(super) fn check_space(&mut self, command: &Bytes) -> Result<(), Shortage> {
+        let Some(write) = Write::of(command) else { return Ok(()) };
+        let is_undo = self.storage.undos.note_attempt(self.now_ms, &write);
+
+        if write.needs_space {
+            self.compact_to(self.target_bytes());
+            if let Some(why) = &self.storage.full_reason {
+                let deletes =
+                    "Until the disks are full, deletes still work, unless they return the previous values";
+                return Err(Shortage::Full(format!("{why}. {deletes}")));
+            }
+            if !self.passes_throttle(&write, is_undo) {
+                return Err(Shortage::Throttled);
+            }
+        }
+
+        self.storage.admitted_bytes += write.bytes;
+        self.storage.undos.note_admitted(&write);
+        Ok(())
+    }
+
+    /// As leader, compacts the history that exceeds its age, its count, or the budget of a kept prefix.
+    pub(super) fn compact_expired_history(&mut self) {
+        if let Some(revision) = self.hints.wants_compaction {
+            self.propose_compaction(Operation::Compact(Compact::at(revision)));
+        } else if let Some(trim) = self.hints.trim {
+            // The store's hold outlasts a finished undo, so it yields to a shortage.
+            let newest_droppable = if self.storage.data_bytes > self.target_bytes() {
+                self.storage.newest_droppable(self.now_ms)
+            } else {
+                self.hints.held.map_or(u64::MAX, |revision| revision.saturating_sub(1))
+            };
+            if trim.revision <= newest_droppable {
+                self.propose_compaction(Operation::CompactKept(trim));
+            }
         }
     }
 
-    /// Recomputes whether writes that need space must be rejected, after a change in membership or disk
-    /// usage.
-    pub(super) fn update_storage_full(&mut self) {
-        let can_make_room = self.space_policy.can_make_room(self.now_ms);
-        if !self.storage.update_full(self.raft.membership(), can_make_room) {
-            return;
-        }
-
-        let reason = self.storage.full_reason();
-        self.status_changed = true;
-        self.space_policy.note_full(self.now_ms, reason.is_some());
-
-        // Every node follows the state for its status, but only the leader rejects writes.
-        if !self.raft.is_leader() {
-            return;
-        }
-        if let Some(why) = reason {
-            tracing::warn!(node = %self.config.id, why, "writes that need disk space are rejected");
-        } else {
-            tracing::info!(node = %self.config.id, "writes that need disk space are accepted again");
-        }
-    }
-
-    /// Flushes the store if the space policy asks for it. As leader, also proposes the policy's compaction.
-    pub(super) fn follow_space_policy(&mut self) {
-        if self.space_policy.take_flush() {
+    /// Flushes the store, unless that would only wait for space, which also stops the log.
+    pub(super) fn flush_if_it_fits(&mut self) {
+        let needed_bytes = self.hints.history.unflushed_bytes + self.config.overlay_bytes / UNFLUSHED_DIVISOR;
+        if self.disks.own_space().is_some_and(|space| space.free_bytes > needed_bytes) {
             self.effects.push(Effect::Flush);
         }
-        if self.storage.is_compacting() || !self.raft.is_leader() {
-            return;
-        }
-
-        let Some(compaction) = self.space_policy.compaction(self.now_ms, &self.hints) else { return };
-        let operation = match compaction {
-            Compaction::Expired(revision) | Compaction::ForSpace(revision) => {
-                Operation::Compact(Compact::at(revision))
-            }
-            Compaction::OverBudget(trim) => Operation::CompactKept(trim),
-        };
-        let Some(index) = self.propose_own(operation) else { return };
-        self.storage.note_compaction(index);
-
-        if let Compaction::ForSpace(revision) = compaction {
-            self.space_policy.note_dropped(self.now_ms);
-            tracing::warn!(
-                node = %self.config.id, revision, store_bytes = self.storage.store_bytes().unwrap_or(0),
-                "compacting the history, because writes need its space"
-            );
-        }
     }
 
-    /// As leader, reports a command to the space policy, and returns whether the command must wait.
-    pub(super) fn is_throttled_for_space(&mut self, command: &Bytes) -> bool {
-        let Some(write) = Write::of(command) else { return false };
-        let is_admitted = self.space_policy.admits(self.now_ms, &write);
+    /// Returns the sizes that this node reports to its peers, once its disk has been measured.
+    pub(super) fn own_space_report(&self) -> Option<SpaceReport> {
+        Some(SpaceReport {
+            capacity_bytes: self.disks.own_capacity_bytes(),
+            room_bytes: self.disks.own_room_bytes(),
+            store_bytes: self.disks.own_space()?.store_bytes,
+            key_bytes: self.hints.history.key_bytes,
+            data_bytes: self.own_data_bytes(),
+            shortfall: self.storage.catch_up.shortfall,
+            has_discarded_store: self.storage.catch_up.has_discarded_store,
+        })
+    }
 
-        // An accepted write consults the policy once it is applied.
-        if !is_admitted || self.storage.full_reason().is_some() {
-            self.follow_space_policy();
-        }
-        !is_admitted
+    /// Returns a member's sizes, if they are known.
+    pub(super) fn space_report_of(&self, id: NodeId) -> Option<SpaceReport> {
+        let own = self.own_space_report()?;
+        if id == self.config.id { Some(own) } else { self.disks.report_of(id, own) }
     }
 
     /// Returns the use of the store's capacity, once the disk has been measured.
     pub(super) fn space_status(&self) -> Option<SpaceStatus> {
-        let store_bytes = self.storage.store_bytes()?;
+        self.disks.own_space()?;
+        let heavy_writers = self.storage.throttle.iter().flat_map(Throttle::heavy_writers);
         Some(SpaceStatus {
-            capacity_bytes: self.storage.capacity_bytes(),
-            returning_bytes: store_bytes - self.space_policy.used_bytes(self.now_ms),
+            capacity_bytes: self.storage.budget.capacity_bytes(),
+            target_bytes: self.target_bytes(),
             history: self.hints.history.clone(),
-            can_make_room: self.space_policy.can_make_room(self.now_ms),
-            throttled: self.space_policy.throttled().map(str::to_owned).collect(),
+            throttled: heavy_writers.map(str::to_owned).collect(),
         })
     }
 
     /// If this node is the leader and is low on disk space, transfers leadership to the most up-to-date voter
     /// that has enough space.
     pub(super) fn maybe_transfer_for_disk_space(&mut self) {
-        // While the storage is full, another leader would reject the same writes.
+        // Another leader would reject the same writes, and would have to start a snapshot again.
         let stays_leader =
             self.raft.is_leader() && !self.shutdown.has_begun() && !self.raft.is_transferring();
-        if !stays_leader || !self.storage.is_low(self.config.id) || self.storage.full_reason().is_some() {
+        let would_help = self.storage.full_reason.is_none() && self.snapshots_out.is_empty();
+        if !stays_leader || !self.disks.is_low(self.config.id) || !would_help {
             return;
         }
 
         let can_lead = |id: NodeId| {
             self.raft.membership().is_voter(id)
                 && self.connections.is_connected(id)
-                && self.is_alive(id)
-                && !self.storage.is_low(id)
-                && self.repair_index(id).is_none()
+                && self.is_fit(id)
+                && !self.disks.is_low(id)
         };
         let candidates = self.other_members().into_iter().filter(|id| can_lead(*id));
         let best = candidates.max_by_key(|id| self.raft.peer_status(*id).map(|peer| peer.matched));
@@ -159,6 +288,117 @@ impl<T: Tickets> Engine<T> {
 
         if self.raft.transfer_leadership(Some(to)).is_ok() {
             tracing::info!(node = %self.config.id, %to, "the disk is nearly full: transferring leadership");
+        }
+    }
+
+    fn report_low_disk(&mut self, is_low: bool, free_bytes: u64) {
+        if is_low {
+            let headroom = self.config.disk_headroom_bytes;
+            tracing::warn!(node = %self.config.id, free_bytes, headroom, "the disk is nearly full");
+        } else {
+            tracing::info!(node = %self.config.id, free_bytes, "the disk has enough free space again");
+        }
+        self.introduce_to_all();
+    }
+
+    /// Returns whether a member is this node, or has been heard recently.
+    fn is_running(&self, id: NodeId) -> bool {
+        let is_heard = self.is_alive(id) || self.integrity.peers().is_reporting(self.now_ms, id);
+        id == self.config.id || (is_heard && self.connections.is_connected(id))
+    }
+
+    /// Returns the size of this node's keys and history. A damaged store will be replaced, and so has none.
+    fn own_data_bytes(&self) -> u64 {
+        if self.repair.is_damaged() { 0 } else { self.storage.data_bytes }
+    }
+
+    /// Returns the size beyond which history is dropped.
+    fn target_bytes(&self) -> u64 {
+        self.storage.budget.target_bytes(self.hints.history.key_bytes, |_| true)
+    }
+
+    /// Recomputes whether writes that need space must be rejected.
+    fn update_full(&mut self) {
+        // A follower's own store may be outdated.
+        let key_bytes =
+            self.leader_space_report().map_or(self.hints.history.key_bytes, |leader| leader.key_bytes);
+        let reason = self.storage.budget.full_reason(key_bytes);
+        let has_changed = reason.is_some() != self.storage.full_reason.is_some();
+        self.storage.full_reason = reason;
+        self.status_changed |= has_changed;
+
+        if has_changed && self.raft.is_leader() {
+            match &self.storage.full_reason {
+                Some(why) => {
+                    tracing::warn!(node = %self.config.id, why, "writes that need disk space are rejected")
+                }
+                None => {
+                    tracing::info!(node = %self.config.id, "writes that need disk space are accepted again")
+                }
+            }
+        }
+    }
+
+    /// As follower, returns the leader's sizes.
+    fn leader_space_report(&self) -> Option<SpaceReport> {
+        self.space_report_of(self.raft.leader().filter(|leader| *leader != self.config.id)?)
+    }
+
+    /// As leader, drops the oldest history until the store takes at most `target_bytes`.
+    fn compact_to(&mut self, target_bytes: u64) {
+        let excess_bytes = self.storage.data_bytes.saturating_sub(target_bytes);
+        if excess_bytes == 0 {
+            return;
+        }
+
+        // No compaction helps a full store, unless part of its history counts as keys.
+        let history = &self.hints.history;
+        let newest_droppable = self.storage.newest_droppable(self.now_ms);
+        let revision = if self.storage.full_reason.is_some() {
+            history
+                .last_unmeasured_revision()
+                .filter(|revision| target_bytes > 0 && *revision <= newest_droppable)
+        } else {
+            history.revision_that_frees(excess_bytes, newest_droppable)
+        };
+
+        if let Some(revision) = revision
+            && self.propose_compaction(Operation::Compact(Compact::at(revision)))
+        {
+            tracing::warn!(
+                node = %self.config.id, revision, store_bytes = self.storage.data_bytes, target_bytes,
+                "compacting the history, because writes need its space"
+            );
+        }
+    }
+
+    /// As leader, drops the history that keeps a member from catching up, even if nobody writes.
+    fn compact_for_lagging_members(&mut self) {
+        if self.raft.is_leader() {
+            let lags = |id| self.is_behind(id) || self.repair_index(id).is_some();
+            let target_bytes = self.storage.budget.target_bytes(self.hints.history.key_bytes, lags);
+            if self.other_members().into_iter().any(|id| lags(id) && self.is_running(id)) {
+                self.compact_to(target_bytes);
+            }
+        }
+    }
+
+    /// Proposes a compaction, unless one is pending or this node does not lead. Returns whether it did.
+    fn propose_compaction(&mut self, operation: Operation) -> bool {
+        if self.storage.compacting.is_some() || !self.raft.is_leader() {
+            return false;
+        }
+        self.storage.compacting = self.propose_own(operation);
+        self.storage.compacting.is_some()
+    }
+
+    /// Flushes a store that is short of space now and then. Deletions add little to the overlay.
+    fn maybe_recount(&mut self) {
+        let is_short = self.storage.data_bytes > self.target_bytes() || self.disks.own_room_bytes() == 0;
+        if is_short && self.retention.durable() < self.applied && self.now_ms >= self.storage.next_recount_ms
+        {
+            self.storage.next_recount_ms = self.now_ms + RECOUNT_MS;
+            self.flush_if_it_fits();
         }
     }
 }

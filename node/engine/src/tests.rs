@@ -68,6 +68,8 @@ pub(crate) fn config() -> EngineConfig {
         log_margin_bytes: 0,
         log_hold_bytes: 4_096,
         log_archive_bytes: 0,
+        log_segment_bytes: 100,
+        overlay_bytes: 100,
         disk_headroom_bytes: 0,
         quota_bytes: 0,
         max_snapshots: 1,

@@ -16,6 +16,7 @@ use crate::event::{Effect, Origin, Tickets};
 use crate::limit::Limit;
 use crate::message::ForwardResult;
 use crate::request::{Unavailable, WriteError};
+use crate::storage::Shortage;
 use crate::{Engine, LeaderRoute};
 use balsa_raft::{Index, NodeId, ProposeError, Term};
 use balsa_store::command::{self, Command, Operation};
@@ -163,14 +164,10 @@ impl<T: Tickets> Engine<T> {
 
     /// Proposes a local or forwarded write, unless one of the leader's limits rejects it.
     fn propose_within_limits(&mut self, command: &Bytes) -> Result<(Term, Index), NotProposed> {
-        // The space policy must also see the writes that a full store rejects, to make room for them.
-        let is_throttled = self.is_throttled_for_space(command);
-        if let Some(why) = self.storage.reason_to_reject(command) {
-            return Err(NotProposed::StorageFull(why));
-        }
-        if is_throttled {
-            return Err(NotProposed::Overloaded(Limit::SpaceThrottle));
-        }
+        self.check_space(command).map_err(|shortage| match shortage {
+            Shortage::Full(why) => NotProposed::StorageFull(why),
+            Shortage::Throttled => NotProposed::Overloaded(Limit::SpaceThrottle),
+        })?;
         if self.is_throttled_for_snapshots(command) {
             return Err(NotProposed::Overloaded(Limit::CatchUpLog));
         }

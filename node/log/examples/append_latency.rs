@@ -93,7 +93,7 @@ fn appends(log: &mut Log, count: usize, bytes: usize) -> Result<Vec<Duration>, B
         if log.size_bytes() > 48 << 20 {
             log.release(&LogStart { index: log.last_index(), term: Term(1), membership: Bytes::new() })?;
         }
-        if let Some(next) = log.next_segment()? {
+        if let Some(next) = log.next_segment(0)? {
             next.make()?;
         }
     }

@@ -117,7 +117,10 @@ impl Archive {
         if let Some(file) = self.files.first().copied().filter(|file| *file <= last) {
             self.files.remove(&file);
             self.chunks = self.chunks.split_off(&file.next());
-            let _ = self.dir.disk.remove(&self.path(file));
+
+            // The space is certain to be free only after the sync.
+            let _ =
+                self.dir.disk.remove(&self.path(file)).and_then(|()| self.dir.disk.sync_dir(&self.dir.path));
         }
     }
 

@@ -6,6 +6,9 @@ use crate::{batch, segment};
 /// The default size limit for an entry's payload or an encoded membership, in bytes.
 pub const RECORD_BYTES_MAX: usize = 4 << 20;
 
+/// The number of segment files that a log needs: the current one, the next, and the one reserved for a full disk.
+pub const SEGMENTS_MIN: u64 = 3;
+
 /// The settings of a write-ahead log. An existing log can be reopened with different settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogConfig {

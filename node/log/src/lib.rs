@@ -76,7 +76,7 @@ mod verifier;
 mod writer;
 
 pub use archive::Archive;
-pub use config::{LogConfig, RECORD_BYTES_MAX};
+pub use config::{LogConfig, RECORD_BYTES_MAX, SEGMENTS_MIN};
 pub use error::{LogError, OpenError};
 pub use files::{Disk, DiskDir, DiskFile, RealDisk, SharedDisk, SimDisk};
 pub use log::{Log, LogWrite};

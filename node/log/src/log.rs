@@ -247,14 +247,15 @@ impl Log {
     }
 
     /// Returns a handle with which another thread can create the next segment in advance, or `None` if that
-    /// segment exists or has already been requested.
+    /// segment exists or has already been requested. A log that has [`SEGMENTS_MIN`](crate::SEGMENTS_MIN) files adds another in
+    /// advance only if that leaves `keep_free_bytes` on the disk.
     ///
     /// Without this, the write that fills a segment waits while a new one is zero-filled (tens of
     /// milliseconds) or recycled (a few milliseconds). [`LogError::Full`] means that the disk had no space
     /// for the previously requested segment, and leaves the log unchanged.
-    pub fn next_segment(&mut self) -> Result<Option<NextSegment>, LogError> {
+    pub fn next_segment(&mut self, keep_free_bytes: u64) -> Result<Option<NextSegment>, LogError> {
         self.writer.check()?;
-        self.writer.next_segment()
+        self.writer.next_segment(keep_free_bytes)
     }
 
     /// Returns the number of bytes written to the log's segments, including released entries whose segments

@@ -104,6 +104,11 @@ impl Segments {
         SegmentPlan { dir: self.dir.clone(), header, spare }
     }
 
+    /// Returns whether a segment for entries can reuse a spare file.
+    pub(crate) fn can_recycle(&self) -> bool {
+        self.spares.len() > RESERVE_SEGMENTS
+    }
+
     /// Creates the segment reserved for a full disk, if there is no spare segment. A failure leaves the log's
     /// contents unchanged.
     pub(crate) fn make_reserve(&mut self) -> Result<(), LogError> {

@@ -351,7 +351,7 @@ impl Writer {
 
     /// Returns a handle for creating the next segment in the background, or `None` if that segment exists or
     /// has already been requested.
-    pub(crate) fn next_segment(&mut self) -> Result<Option<NextSegment>, LogError> {
+    pub(crate) fn next_segment(&mut self, keep_free_bytes: u64) -> Result<Option<NextSegment>, LogError> {
         // Collect the previously requested segment, if it is finished.
         if let Some(made) = self.next.as_ref().and_then(NextSegment::take_made) {
             self.next = None;
@@ -361,6 +361,14 @@ impl Writer {
         if self.next.is_some() || !self.segments.prepared.is_empty() {
             return Ok(None);
         }
+
+        // The log can cycle through the files that it has, provided that it is released in time.
+        let has_enough_files = self.state.extents.len() > 1;
+        let needed_bytes = keep_free_bytes.saturating_add(self.segments.config.segment_bytes);
+        if has_enough_files && !self.segments.can_recycle() && self.free_bytes()? < needed_bytes {
+            return Ok(None);
+        }
+
         self.next = Some(NextSegment::new(self.plan(Purpose::Entries)));
         Ok(self.next.clone())
     }

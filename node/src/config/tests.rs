@@ -293,13 +293,13 @@ fn settings_reach_the_engine_raft_and_store() {
         to_begin: Vec::new(),
         clients: std::collections::BTreeMap::new(),
     };
-    let BootConfig { engine, raft, log, store, disk_headroom_bytes } = config.boot(&member, 14);
+    let BootConfig { engine, raft, log, store } = config.boot(&member, 14);
     let core = (raft.election_ticks, raft.heartbeat_ticks, raft.election_stretch_max);
     assert_eq!(core, (70, 2, 3));
     assert_eq!((engine.feature_level, engine.incarnation, engine.alive_ms), (1, 14, 1_400));
     assert_eq!((engine.forwarded_ttl_ms, engine.handover_ms), (8, 5));
     assert_eq!((engine.log_margin_bytes, engine.log_hold_bytes, log.segment_bytes), (6, 7, 8));
-    assert_eq!((engine.disk_headroom_bytes, disk_headroom_bytes, engine.quota_bytes), (9, 9, 10));
+    assert_eq!((engine.disk_headroom_bytes, engine.quota_bytes), (9, 10));
     assert_eq!((store.overlay_bytes, store.history_revisions, store.history_age_ms), (11, 12, 13));
     let peers = [(0, "a:3300"), (1, "b:3300"), (2, "c:3300")].map(|(slot, at)| (slot, at.to_owned()));
     assert_eq!(engine.fixed_addresses, peers.into());

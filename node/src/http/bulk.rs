@@ -89,20 +89,14 @@ async fn check_without_writing(context: &RequestContext, bulk: Bulk) -> Result<B
     context.confirm_read().await?;
     let quotas = context.quota_effects(operation).await?;
 
-    // The leader drops history only for a real write, so a dry run must not keep that from being sent.
-    let status = context.status();
-    let can_make_room = status.space.as_ref().is_some_and(|space| space.can_make_room);
-    if needs_space
-        && !can_make_room
-        && let Some(why) = status.storage_full.clone()
-    {
+    if needs_space && let Some(why) = context.status().storage_full.clone() {
         return Err(WriteError::StorageFull { why }.into());
     }
 
     let mut response = BulkAnswer::default();
     response.quotas = quotas;
     response.revision = context.view().revision();
-    response.space = context.service.space_above(response.revision);
+    response.space = context.service.history_space().map(|space| space.above(response.revision));
     Ok(response)
 }
 

@@ -47,6 +47,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let place = &context.service.place;
     let platform = Platform { place, container_engine: crate::container::engine() };
     let (mut quorum, mut findings) = verdict::assess_quorum(&cluster, &standing, &diagnostics, platform);
+    balsa_status::space::add_findings(&status, &cluster, place, &mut findings);
     balsa_status::notices::add_findings(&status, place, &mut quorum, &mut findings);
     findings.extend(topology.findings(&cluster, &[], place, &mut quorum));
     findings.extend(

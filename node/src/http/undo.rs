@@ -13,8 +13,10 @@ use balsa_engine::request::WriteError;
 use balsa_store::access::Scope;
 use balsa_store::command::{CommandResult, Operation, Permission, Txn};
 use balsa_store::{Revert, RevertAction, RevertBatch, RevertPosition};
+use balsa_wire::bulk::StoreSpace;
 use balsa_wire::history::{RevertAnswer, RevertRequest};
 use balsa_wire::revisions::Revisions;
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// The maximum size of a request, which suffices for 50,000 separate revisions.
@@ -58,7 +60,7 @@ pub(super) async fn post(
 /// Plans a batch, and checks its permissions, quotas and space without writing it.
 async fn preview(context: &RequestContext, undo: &Arc<Undo>) -> Result<RevertAnswer, Error> {
     let (mut batch, mut response) = plan(context, undo).await?;
-    let space_check = check_space(context, undo, &batch);
+    let space_check = check_space(context, undo, &batch).await;
 
     // A missing permission is only predicted, so that a reader can see what an undo would do.
     if let Some(operation) = batch.write.take() {
@@ -68,7 +70,7 @@ async fn preview(context: &RequestContext, undo: &Arc<Undo>) -> Result<RevertAns
             Ok(()) => response.quotas = context.quota_effects(operation).await?,
         }
     }
-    space_check?;
+    response.drops_history_to = space_check?;
 
     response.writes = Some(batch.changes);
     Ok(describe(&batch, undo.planned_bytes + batch.stored_bytes, response))
@@ -85,7 +87,7 @@ async fn execute(
     // ends.
     for attempt in 0.. {
         let (mut batch, mut response) = plan(context, undo).await?;
-        check_space(context, undo, &batch)?;
+        response.drops_history_to = check_space(context, undo, &batch).await?;
 
         let is_left_alone = |action| matches!(action, RevertAction::ChangedSince | RevertAction::Leased);
         let is_incomplete =
@@ -235,37 +237,68 @@ async fn plan(context: &RequestContext, undo: &Arc<Undo>) -> Result<(RevertBatch
     context.read_history(read).await
 }
 
-/// Fails if a batch would not fit. A revert of several batches must not fill the store, because the cluster
-/// would then make room by compacting the history that the other batches need.
-fn check_space(context: &RequestContext, undo: &Undo, batch: &RevertBatch) -> Result<(), Error> {
+/// Fails if the cluster would make room for a batch by dropping history that the recovery needs. Otherwise,
+/// returns the revision up to which it drops older history for the undo so far, if it does.
+async fn check_space(
+    context: &RequestContext,
+    undo: &Arc<Undo>,
+    batch: &RevertBatch,
+) -> Result<Option<u64>, Error> {
     if batch.stored_bytes == 0 {
-        return Ok(());
+        return Ok(None);
     }
+    let Some(space) = context.service.history_space() else { return Ok(None) };
 
-    let oldest = undo.revisions.ranges().first().map_or(0, |first| first.start().saturating_sub(1));
-    let space = context.service.space_above(oldest);
-    // A running undo may use the reserve, because other writers have taken space since its dry run.
-    let is_running = !undo.is_first && !undo.dry_run;
-    let free_bytes = space.map_or(u64::MAX, |space| {
-        space.free_bytes.saturating_sub(if is_running { 0 } else { space.reserve_bytes })
-    });
-
-    let has_several_batches = !undo.is_first || batch.next.is_some();
     let needed_bytes = undo.planned_bytes.saturating_add(batch.stored_bytes);
-    if has_several_batches && needed_bytes > free_bytes {
+    let excess_bytes = space.excess_after(needed_bytes);
+    let newest_droppable = newest_droppable(context, undo, excess_bytes > 0).await?;
+
+    // The reserve is for the writers that take space between the dry run and the last batch.
+    let StoreSpace { free_bytes, reserve_bytes, .. } = space.above(newest_droppable);
+    let is_single_batch = undo.is_first && batch.next.is_none();
+    let reserved_bytes = match (is_single_batch, undo.is_first || undo.dry_run) {
+        (true, _) => space.capacity_bytes - space.target_bytes,
+        (false, true) => reserve_bytes,
+        (false, false) => 0,
+    };
+    let free_bytes = free_bytes.saturating_sub(reserved_bytes);
+
+    // The keys alone fill such a store, so the undo's history is not the cause.
+    if let Some(why) = context.status().storage_full.clone() {
+        return Err(WriteError::StorageFull { why }.into());
+    }
+    if needed_bytes > free_bytes {
         let why = format!(
-            "the undo needs more than the {free_bytes} bytes that the store can safely take; raise quota_bytes or add disk space"
+            "the undo needs more than the {free_bytes} bytes that the store can take without dropping the history that it \
+             restores from; raise quota_bytes or add disk space. Or export the old values, free the history with \
+             `balsa compact {}`, and import them",
+            space.history.revision
         );
         return Err(WriteError::StorageFull { why }.into());
     }
+    Ok(space.history.revision_that_frees(excess_bytes, newest_droppable))
+}
 
-    // In a real run, the engine decides whether a full store takes the write.
-    if undo.dry_run
-        && let Some(why) = context.status().storage_full.clone()
-    {
-        return Err(WriteError::StorageFull { why }.into());
+/// Returns the newest revision that can be compacted without harm to a recovery. If history is about to be
+/// dropped, the recovery includes the earlier batches of the operation that is undone, whatever their keys.
+async fn newest_droppable(
+    context: &RequestContext,
+    undo: &Arc<Undo>,
+    is_dropping: bool,
+) -> Result<u64, Error> {
+    let view = context.view();
+    if view.keeps_history_of(undo.span.bounds()) {
+        return Ok(u64::MAX);
     }
-    Ok(())
+
+    let first = undo.revisions.ranges().first().map_or(0, |first| *first.start());
+    if !is_dropping || first <= view.compacted_revision() {
+        return Ok(first.saturating_sub(1));
+    }
+
+    let all_keys = (Bound::Unbounded, Bound::Unbounded);
+    let related = context.read_history(move || view.related_revisions(&[first..=first], all_keys)).await?;
+    Ok(related.into_iter().fold(first, u64::min) - 1)
 }
 
 /// Adds the keys and the cursor to `response`.

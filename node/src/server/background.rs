@@ -5,11 +5,12 @@ use crate::data_dir::identity::{self, Identity};
 use crate::membership::{self, ControlCall, JoinProgress, Member, MembershipSettings};
 use crate::metrics::Metrics;
 use crate::shell::{self, Arrival, Handle};
-use balsa_engine::Event;
 use balsa_engine::request::AdminRequest;
 use balsa_engine::storage::Space;
+use balsa_engine::{Event, boot};
 use balsa_log::DiskDir;
 use balsa_peer::{Inbound, PeerHub};
+use balsa_store::directory_bytes;
 use balsa_store::row_store::RowStore;
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -96,9 +97,10 @@ pub(super) async fn measure_space(
 
         // Measure disk space on a blocking thread, so that a hung disk cannot stall the runtime.
         let measured = tokio::task::spawn_blocking(move || {
-            let free_bytes = dir.disk.free_bytes(&dir.path).ok()?;
             Some(Space {
-                free_bytes,
+                store_directory_bytes: directory_bytes(&dir.path.join("state")),
+                log_directory_bytes: directory_bytes(&boot::log_folder(&dir).path),
+                free_bytes: dir.disk.free_bytes(&dir.path).ok()?,
                 store_bytes: row_store.size_bytes(),
                 log_bytes,
                 is_store_full: row_store.is_full(),

@@ -100,6 +100,7 @@ mod tests {
             impairment: None,
             is_damaged: false,
             is_low_on_disk: false,
+            space: None,
             heard_ms_ago: None,
             free_bytes: None,
         };

@@ -3,6 +3,7 @@
 use super::pressure::used_percent;
 use super::state::Service;
 use crate::metrics::Metrics;
+use balsa_store::HistorySize;
 use balsa_wire::bulk::StoreSpace;
 
 /// An undo of several batches leaves a tenth of the store's capacity free, but no more than this.
@@ -18,6 +19,35 @@ pub(crate) struct StoreSize {
     pub(crate) in_use_bytes: u64,
     /// The configured quota. Without one, the size at which this node's disk would be nearly full. Never 0.
     pub(crate) quota_bytes: u64,
+}
+
+/// The size of the keys and the history, and their limits.
+#[derive(Clone, Debug)]
+pub(crate) struct HistorySpace {
+    pub(crate) history: HistorySize,
+    /// The size to which the keys may grow.
+    pub(crate) capacity_bytes: u64,
+    /// The size beyond which the leader drops history.
+    pub(crate) target_bytes: u64,
+}
+
+impl HistorySpace {
+    /// Returns the space for writes that must leave `revision` readable. Older history would be dropped for
+    /// them, so it counts as free.
+    pub(crate) fn above(&self, revision: u64) -> StoreSpace {
+        let used_bytes = self.history.data_bytes() - self.history.reclaimable_bytes(revision);
+        let reserve_bytes = (self.capacity_bytes / 10).min(UNDO_RESERVE_BYTES_MAX);
+        StoreSpace {
+            used_bytes,
+            free_bytes: self.capacity_bytes.saturating_sub(used_bytes),
+            reserve_bytes: reserve_bytes.max(self.capacity_bytes - self.target_bytes),
+        }
+    }
+
+    /// Returns by how much the store exceeds its target once it has taken `bytes` more.
+    pub(crate) fn excess_after(&self, bytes: u64) -> u64 {
+        self.history.data_bytes().saturating_add(bytes).saturating_sub(self.target_bytes)
+    }
 }
 
 impl Service {
@@ -36,24 +66,15 @@ impl Service {
         }
     }
 
-    /// Returns the space for writes that must leave `revision` readable. Older history would be dropped for
-    /// them, so it counts as free. Returns `None` until the disk has been measured.
-    pub(crate) fn space_above(&self, revision: u64) -> Option<StoreSpace> {
+    /// Returns the current size of the keys and the history with their limits, or `None` until the disk has
+    /// been measured.
+    pub(crate) fn history_space(&self) -> Option<HistorySpace> {
         let status = self.handle.status();
         let space = status.space.as_ref()?;
-        let droppable_bytes = space.returning_bytes + space.history.reclaimable_bytes(revision);
-
-        // The view is the first to show a flush, but the engine's measurement may be the first to show a
-        // merge.
-        let view = self.view();
-        let measured_bytes = status.store_bytes? + view.stats().overlay_bytes;
-        let total_bytes = if view.has_obsolete_files() { measured_bytes } else { view.size_bytes() };
-
-        let used_bytes = total_bytes.saturating_sub(droppable_bytes);
-        Some(StoreSpace {
-            used_bytes,
-            free_bytes: space.capacity_bytes.saturating_sub(used_bytes),
-            reserve_bytes: (space.capacity_bytes / 10).min(UNDO_RESERVE_BYTES_MAX),
+        Some(HistorySpace {
+            history: self.view().history_size().clone(),
+            capacity_bytes: space.capacity_bytes,
+            target_bytes: space.target_bytes,
         })
     }
 

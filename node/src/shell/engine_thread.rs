@@ -474,6 +474,7 @@ impl Driver {
                 self.apply_lane.send(ApplyJob::ReleaseMemory);
             }
             Effect::Recheck(replay) => self.apply_lane.send(ApplyJob::Recheck(replay)),
+            Effect::DiscardStore => self.apply_lane.send(ApplyJob::Discard),
 
             Effect::BeginSnapshot { to } => self.apply_lane.send(ApplyJob::BeginSnapshot { to }),
             Effect::StreamSnapshot { to, term, meta } => self.streams.start(to, term, meta),

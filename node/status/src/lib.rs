@@ -6,6 +6,7 @@
 
 pub mod error;
 pub mod notices;
+pub mod space;
 #[cfg(test)]
 mod tests;
 

@@ -36,6 +36,7 @@ fn status(members: &str) -> Status {
             version: None,
             feature_level: None,
             is_low_on_disk: false,
+            space: None,
             heard_ms_ago: None,
             free_bytes: None,
         }

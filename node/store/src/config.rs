@@ -15,10 +15,6 @@ pub struct StoreConfig {
     /// entries add nothing to the overlay, but until a flush the log must keep them and a restart must apply
     /// them again. Default 200,000.
     pub overlay_entries: u64,
-    /// The number of published batches after which the overlay (memtable) is flushed even if it is not full.
-    /// Each batch costs the log an fsync, and so at least 4 KiB of disk space. The total must fit into the
-    /// space that a nearly full disk reserves for deletions. Default 25,000 (100 MiB).
-    pub overlay_batches: u64,
     /// The number of revisions of history to keep. The leader proposes compaction of older ones. Default
     /// 100,000.
     pub history_revisions: u64,
@@ -67,7 +63,6 @@ impl Default for StoreConfig {
         Self {
             overlay_bytes: 16 << 20,
             overlay_entries: 200_000,
-            overlay_batches: 25_000,
             history_revisions: 100_000,
             history_age_ms: 0,
             history_min_age_ms: 0,

@@ -267,7 +267,7 @@ impl Import {
             position: Position { compacted: position.revision, ..position },
             live_keys: self.totals.keys,
             sweep: Sweep { swept: position.revision, ..Sweep::default() },
-            periods: Default::default(),
+            ..Durable::default()
         };
         leases.chain([(Bytes::from_static(META_KEY), encode(&durable.to_row()))])
     }

@@ -103,7 +103,7 @@ pub use read::revert::{Revert, RevertAction, RevertBatch, RevertPosition};
 pub use read::rewind::Rewound;
 pub use read::summary::{Summaries, Summary};
 pub use read::view::{Count, Page, Reader, Stats, View};
-pub use row_store::disk::{DiskOptions, DiskRows, open_or_rebuild};
+pub use row_store::disk::{DiskOptions, DiskRows, directory_bytes, open_or_rebuild};
 pub use row_store::memory::MemoryRows;
 pub use snapshot::{SnapshotSink, SnapshotSource, StagedSnapshot};
 pub use store::Store;

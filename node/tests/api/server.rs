@@ -124,6 +124,7 @@ pub(crate) fn status() -> Status {
         impairment: None,
         is_damaged: false,
         is_low_on_disk: false,
+        space: None,
         heard_ms_ago: None,
         free_bytes: None,
         feature_level: Some(2),

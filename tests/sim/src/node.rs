@@ -282,6 +282,8 @@ impl SimNode {
                 log_margin_bytes: settings.log_margin_bytes,
                 log_hold_bytes: settings.log_hold_bytes,
                 log_archive_bytes: settings.log_archive_bytes,
+                log_segment_bytes: settings.log.segment_bytes,
+                overlay_bytes: settings.store.overlay_bytes as u64,
                 disk_headroom_bytes: settings.disk_headroom_bytes,
                 quota_bytes: settings.quota_bytes,
                 max_snapshots: 1,
@@ -295,7 +297,6 @@ impl SimNode {
             raft,
             log: settings.log.clone(),
             store: settings.store.clone(),
-            disk_headroom_bytes: settings.disk_headroom_bytes,
         };
         let booted = boot::open(&folder(&self.disk), self.volume.open(&self.state), &config)?;
         let torn = booted.torn_tail_bytes;
@@ -366,6 +367,8 @@ impl SimNode {
             free_bytes: disk.free_bytes(&path).ok()?,
             store_bytes: self.volume.store_bytes(),
             log_bytes: self.process.as_ref().map_or(0, |process| process.log.size_bytes()),
+            store_directory_bytes: self.volume.table_bytes(),
+            log_directory_bytes: self.disk.used_bytes(),
             is_store_full: self.state.is_full(),
         })
     }
@@ -394,7 +397,7 @@ pub struct Settings {
     pub log: LogConfig,
     /// Settings of the store.
     pub store: StoreConfig,
-    /// The disk headroom in bytes; see [`BootConfig::disk_headroom_bytes`].
+    /// The disk headroom in bytes; see [`EngineConfig::disk_headroom_bytes`].
     pub disk_headroom_bytes: u64,
     /// The size limit of the store, or 0; see [`EngineConfig::quota_bytes`].
     pub quota_bytes: u64,

@@ -13,7 +13,7 @@ use balsa_store::{FailureKind, MemoryRows, RowStoreError};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::ops::{Bound, Range};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// The size of a table file.
 const TABLE_BYTES: u64 = 64 << 10;
@@ -21,6 +21,8 @@ const TABLE_BYTES: u64 = 64 << 10;
 const MERGE_BYTES: u64 = 10 * TABLE_BYTES;
 /// Less garbage than this is never merged.
 const NEGLIGIBLE_BYTES: u64 = TABLE_BYTES / 20;
+/// A disk is short below this free space.
+const SCARCE_FREE_BYTES: u64 = 64 * TABLE_BYTES;
 /// The free space of a volume without a size.
 const UNLIMITED_BYTES: u64 = 1 << 40;
 
@@ -53,6 +55,8 @@ struct Tree {
     merge: Option<Merge>,
     /// Whether rows were written since merging last found nothing to do.
     is_merging: bool,
+    /// The tables that were replaced last.
+    replaced: Vec<Weak<Table>>,
     /// The number of times that tables were replaced.
     replacements: u64,
 }
@@ -137,6 +141,12 @@ impl Volume {
             return tree.replace(tables);
         }
 
+        // On a short disk, merging waits until the last merge has freed its input.
+        let is_pinned = tree.replaced.iter().any(|table| table.strong_count() > 0);
+        if is_pinned && self.free_bytes() < SCARCE_FREE_BYTES {
+            return;
+        }
+
         // Garbage is mixed with other rows, so reclaiming a byte rewrites up to three.
         let garbage_bytes = total_bytes(&tree.tables).saturating_sub(rows.size_bytes());
         let rewrites = random.below(4);
@@ -206,6 +216,8 @@ impl Tree {
     }
 
     fn replace(&mut self, tables: Vec<Arc<Table>>) {
+        let is_replaced = |old: &&Arc<Table>| !tables.iter().any(|new| Arc::ptr_eq(old, new));
+        self.replaced = self.tables.iter().filter(is_replaced).map(Arc::downgrade).collect();
         self.tables = Arc::new(tables);
         self.merge = None;
         self.replacements += 1;
@@ -265,9 +277,12 @@ impl RowStore for VolumeRows {
         self.volume.store_bytes()
     }
 
+    fn is_merging(&self) -> bool {
+        self.volume.tree.lock().is_merging
+    }
+
     fn free_bytes(&self) -> Result<u64, RowStoreError> {
-        // A flush asks for a fixed allowance for its files' metadata, which these files do not have.
-        Ok(self.volume.free_bytes() + (1 << 20))
+        Ok(self.volume.free_bytes())
     }
 
     fn is_full(&self) -> bool {

@@ -2,7 +2,7 @@
 //! same trace, and that the expected coverage points are reached. `tests/run simulate` runs whole hours.
 
 use balsa_sim::world::status_check::{LastingFault, Scenario, check_status};
-use balsa_sim::{Options, Report, SECOND, faults, run_hour};
+use balsa_sim::{Options, Report, SECOND, faults, run_hour, run_space};
 use std::thread;
 
 const SECONDS: u64 = 900;
@@ -71,6 +71,29 @@ fn nothing_is_violated_under_faults() {
     }
     for (kind, count) in faults::KINDS.iter().zip(total.faults) {
         assert!(count > 0, "no `{kind}`:\n{}", total.coverage());
+    }
+}
+
+#[test]
+fn small_volumes_meet_the_operators_expectations() {
+    let mut total = Report::default();
+    for seed in 1..=12 {
+        let report = run_space(seed, &Options::default());
+        assert!(
+            report.violation.is_none(),
+            "{report}\nreplay it: cargo run --release -p balsa-sim -- --only-space --hours 1 --seed {seed} --timeline"
+        );
+        total.add(&report);
+    }
+
+    for situation in [
+        "small volumes: enlarged as advised",
+        "small volumes: full",
+        "small volumes: history dropped",
+        "small volumes: throttled",
+        "store deleted for a snapshot",
+    ] {
+        assert!(total.situations.contains_key(situation), "no `{situation}`:\n{}", total.coverage());
     }
 }
 

@@ -1,4 +1,4 @@
-//! History in a store that is short of space. The engine's `space` module tests the policy itself.
+//! History in a store that is short of space. The engine's `storage` module tests the policy itself.
 
 use super::values::Store;
 use balsa_harness::cluster::{WAIT_TIMEOUT, eventually};
@@ -45,4 +45,20 @@ async fn deleted_values_make_room_for_later_writes() -> Outcome<()> {
         Ok((!store.try_sh("$balsa get old/k1 --at 1", "").await?.status.success()).then_some(()))
     })
     .await
+}
+
+#[tokio::test]
+async fn small_undos_do_not_cost_the_history_of_the_other_keys() -> Outcome<()> {
+    let store = small_store(14).await?;
+    store.sh("$balsa import shop/ good.env", "").await?;
+    let good = store.revision().await?.to_string();
+    store.sh("$balsa import shop/ bad.env", "").await?;
+
+    let undos = store.try_sh("for key in $(seq 14); do $balsa undo shop/k$key; done", "").await?;
+    let notes = String::from_utf8_lossy(&undos.stderr);
+    assert!(notes.contains("without dropping the history") && notes.contains("balsa compact"), "{notes}");
+
+    let script = "for key in $(seq 14); do $balsa get shop/k$key --at $1; done | grep -c good";
+    assert_eq!(store.sh(script, &good).await?.0.trim(), "14");
+    Ok(())
 }

@@ -245,6 +245,7 @@ impl Undo<'_> {
 
         let mut totals = Totals::default();
         let mut quotas = QuotaPlan::default();
+        let mut drops_history_to = None;
         while !request.revisions.is_empty() {
             let mut batch = self.send(&request).await.map_err(|error| match error {
                 WriteError::NotApplied(_) => self.explain(error.into()),
@@ -254,6 +255,7 @@ impl Undo<'_> {
 
             totals.add(&mut batch);
             quotas.add(&batch.quotas)?;
+            drops_history_to = drops_history_to.max(batch.drops_history_to);
             request.cursor = batch.cursor.take();
             if !visit(&mut batch) || request.cursor.is_none() {
                 break;
@@ -267,6 +269,13 @@ impl Undo<'_> {
             Some(denial) => return Err(self.explain(denied(denial))),
             None if totals.is_empty() => self.warn_about_no_change(),
             None => {}
+        }
+
+        if let Some(revision) = drops_history_to {
+            self.output.note(&format!(
+                "warning: the store is short of space, so this undo makes the cluster drop the history before revision \
+                 {revision}. Earlier changes can then no longer be undone or exported"
+            ));
         }
         Ok(totals)
     }

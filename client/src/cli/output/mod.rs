@@ -12,14 +12,14 @@ use crate::client::NodeStatus;
 use crate::failover::Measurement;
 use balsa_wire::access::{Anonymous, Security};
 use balsa_wire::backup::BackupAnswer;
-use balsa_wire::cluster::{ClusterAnswer, Member, MemberAddress};
+use balsa_wire::cluster::{ClusterAnswer, Health, Member, MemberAddress};
 use balsa_wire::duration::format_ms;
 use balsa_wire::history::{CompactAnswer, HistoryStatus};
 use balsa_wire::kv::{ClearAnswer, DeleteAnswer, Item, PutAnswer};
 use balsa_wire::leases::{Detailed, LeaseAnswer, LeaseState, RevokeAnswer};
 use balsa_wire::problem::Problem;
 use balsa_wire::txn::{OpResult, RangeDeletion, TxnAnswer};
-use balsa_wire::verdict::Finding;
+use balsa_wire::verdict::{Diagnostics, Finding};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::io::{self, IsTerminal as _, Write};
@@ -505,10 +505,17 @@ fn history_line(status: &serde_json::Value) -> Option<String> {
 
 fn member_table(members: &[Member], status: &serde_json::Value, colours: bool) -> String {
     let findings: Vec<Finding> = serde_json::from_value(status["findings"].clone()).unwrap_or_default();
+    let diagnostics: Diagnostics = serde_json::from_value(status["diagnostics"].clone()).unwrap_or_default();
     let rows = members.iter().map(|member| {
         let role = if member.leader { "leader".to_owned() } else { name(&member.membership) };
         let is_healing = findings.iter().any(|finding| finding.is_healing(member.slot));
-        let health = if is_healing { "healing".to_owned() } else { name(&member.health) };
+
+        // The API calls a member unreachable even if it responds, and only has a fault.
+        let health = match diagnostics.fault_of(member) {
+            _ if is_healing => "healing".to_owned(),
+            Some(fault) if member.health == Health::Unreachable => fault.name().to_owned(),
+            _ => name(&member.health),
+        };
         let or_dash = |text: Option<String>| Cell::plain(text.unwrap_or_else(|| "-".to_owned()));
         vec![
             Cell::plain(member.slot.to_string()),

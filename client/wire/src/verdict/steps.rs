@@ -250,7 +250,8 @@ pub(super) fn steps_to_free_space(low: &[&Member], diagnostics: &Diagnostics, pl
     steps
 }
 
-pub(super) fn steps_to_enlarge(low: &[&Member], place: &Place) -> Vec<Step> {
+/// Returns the steps that give each of these members more disk space.
+pub fn steps_to_enlarge(low: &[&Member], place: &Place) -> Vec<Step> {
     let enlarge = |member: &&Member| match place {
         Place::Kubernetes { namespace, stateful_set } => Step {
             text: "Enlarge the volume. No restart is needed:".to_owned(),

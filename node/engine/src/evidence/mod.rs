@@ -13,6 +13,7 @@ pub use history::CommitHistory;
 pub use mark::{MARK_FILE, Mark, MarkFile};
 pub use notice::{DivergedData, Notice, NoticeKind};
 
+use crate::space_report::SpaceReport;
 use balsa_raft::{EntryId, Index, Term};
 
 /// A node's periodic report of its log and store to one peer.
@@ -45,6 +46,9 @@ pub struct StateReport {
     /// The sender's notices.
     #[prost(message, repeated, tag = "9")]
     pub notices: Vec<Notice>,
+    /// The sizes of the sender's disk and store, once it has measured them.
+    #[prost(message, optional, tag = "10")]
+    pub space: Option<SpaceReport>,
 }
 
 impl StateReport {

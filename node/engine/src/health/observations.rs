@@ -33,9 +33,10 @@ pub(crate) struct Health {
 /// The inputs of this node's health report that other parts of the engine keep.
 #[derive(Debug, Default)]
 pub(super) struct OwnState {
-    /// The free space on the disk, once it has been measured.
-    pub(super) free_bytes: Option<u64>,
-    pub(super) is_low_on_disk: bool,
+    /// Whether the disk has no space for log entries.
+    pub(super) is_log_full: bool,
+    /// Whether a lack of space would explain a stalled log.
+    pub(super) is_short_of_space: bool,
     /// The members to which this node has no connection.
     pub(super) disconnected: BTreeSet<NodeId>,
     /// See [`SelfReport::repair_index`].
@@ -230,18 +231,18 @@ impl Health {
         older.or(newer.map(|(_, index)| index))
     }
 
+    /// Returns whether a log write has been waiting for several seconds.
+    pub(crate) fn is_log_hung(&self, now_ms: u64, config: &EngineConfig) -> bool {
+        self.syncs.busy_for_ms(now_ms).is_some_and(|took_ms| took_ms >= GRACE_MS.max(config.stalled_sync_ms))
+    }
+
     fn own_disk_fault(&self, now_ms: u64, config: &EngineConfig, state: &OwnState) -> Option<Impairment> {
         // The median takes up to three sample intervals to show a hung disk, during which the member would
         // seem silent.
         let limit_ms = config.stalled_sync_ms;
-        let is_hung = self.syncs.busy_for_ms(now_ms).is_some_and(|took_ms| took_ms >= GRACE_MS.max(limit_ms));
-        let is_stalled = is_hung || self.syncs.median_reaches(limit_ms);
+        let is_stalled = self.is_log_hung(now_ms, config) || self.syncs.median_reaches(limit_ms);
 
-        // The log accepts entries until free disk space falls to half of the configured headroom.
-        let is_log_full =
-            state.free_bytes.is_some_and(|free_bytes| free_bytes <= config.disk_headroom_bytes / 2);
-
-        if is_log_full || (is_stalled && state.is_low_on_disk) {
+        if state.is_log_full || (is_stalled && state.is_short_of_space) {
             Some(Impairment::DiskFull)
         } else if is_stalled {
             Some(Impairment::DiskStalled)

@@ -41,6 +41,13 @@ impl Peers {
         self.by_id.get(&id).is_some_and(|peer| now_ms < peer.heard_ms + 3 * REPORT_INTERVAL_MS)
     }
 
+    /// Returns the last entry that a peer has committed, if it is reporting and nothing casts doubt on its data.
+    pub(crate) fn committed_by(&self, now_ms: u64, id: NodeId) -> Option<Index> {
+        let peer = self.by_id.get(&id).filter(|peer| !peer.differs() && !peer.has_lost_data())?;
+        let report = peer.report.as_ref().filter(|_| self.is_reporting(now_ms, id))?;
+        Some(report.history.last().index.min(Index(report.last_index)))
+    }
+
     /// Returns the time of a peer's latest report, if that says that the peer has lost data.
     pub(crate) fn last_report_of_loss_ms(&self, id: NodeId) -> Option<u64> {
         let peer = self.by_id.get(&id)?;

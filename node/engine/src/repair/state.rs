@@ -80,15 +80,17 @@ impl Repair {
     }
 
     /// Returns whether a damaged member drops this message to bound its log, which it cannot release. A new
-    /// leader must commit in its term before it can take a recent snapshot, so its entries are accepted until
-    /// then.
-    pub(crate) fn must_drop(&self, message: &Message, raft: &Raft, log_hold_bytes: usize) -> bool {
+    /// leader must commit in its term before it can take a recent snapshot, so its uncommitted entries are accepted
+    /// until then.
+    pub(crate) fn must_drop(&self, message: &Message, raft: &Raft, is_log_large: impl Fn() -> bool) -> bool {
         let Some(needed) = self.needed else { return false };
-        let Body::Append { entries, .. } = &message.body else { return false };
+        let Body::Append { entries, commit: leader_commit, .. } = &message.body else { return false };
+        let Some(last) = entries.last() else { return false };
 
         let commit = raft.commit_index();
-        let can_get_snapshot = commit >= needed && raft.term_at(commit) == Some(message.term);
-        !entries.is_empty() && raft.log_bytes() > log_hold_bytes && can_get_snapshot
+        let has_committed_in_term = commit >= needed && raft.term_at(commit) == Some(message.term);
+        let has_committed_entries = *leader_commit >= last.index.max(needed);
+        (has_committed_in_term || has_committed_entries) && is_log_large()
     }
 
     /// As leader, returns whether to take the next step of the other members' repairs now, and if so starts

@@ -42,7 +42,11 @@ impl OutgoingSnapshots {
         self.by_peer.keys().copied()
     }
 
-    pub(super) fn contains(&self, peer: NodeId) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_peer.is_empty()
+    }
+
+    pub(crate) fn contains(&self, peer: NodeId) -> bool {
         self.by_peer.contains_key(&peer)
     }
 

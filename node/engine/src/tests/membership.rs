@@ -16,6 +16,8 @@ pub(super) struct Node {
     pub(super) responses: BTreeMap<u64, Result<AdminReply, AdminError>>,
     pub(super) writes: Vec<Result<balsa_store::command::Reply, WriteError>>,
     pub(super) sent: Vec<(NodeId, PeerMessage)>,
+    pub(super) flushes: usize,
+    pub(super) has_discarded_store: bool,
     peers: Vec<(NodeId, String)>,
     rejected: Vec<NodeId>,
     removed: Vec<bool>,
@@ -65,6 +67,8 @@ impl Node {
             responses: BTreeMap::new(),
             writes: Vec::new(),
             sent: Vec::new(),
+            flushes: 0,
+            has_discarded_store: false,
             peers: Vec::new(),
             rejected: Vec::new(),
             removed: Vec::new(),
@@ -176,6 +180,8 @@ impl Node {
                         );
                     }
                     Effect::ReplyWrite(_, response) => self.writes.push(response),
+                    Effect::Flush => self.flushes += 1,
+                    Effect::DiscardStore => self.has_discarded_store = true,
                     Effect::SetPeers(peers) => self.peers = peers,
                     Effect::SetRemoved(nodes) => self.rejected = nodes,
                     Effect::Removed { returned } => self.removed.push(returned),

@@ -6,7 +6,6 @@ use super::*;
 use crate::apply_stage::{ApplyStage, newest_installed};
 use crate::event::Origin;
 use crate::log_stage::LogStage;
-use crate::storage::Space;
 use balsa_log::files::sim::{Fault, OpKind};
 use balsa_log::{DiskDir, Log, LogConfig, LogIdentity, SimDisk};
 use balsa_raft::ready::PersistToken;
@@ -156,32 +155,6 @@ fn entries_that_all_members_have_are_released_within_the_margin() {
     assert_eq!(leading.engine.raft().first_index(), flushed.next(), "the log stays one flush behind");
 }
 
-/// Every sync uses a whole disk block, so the log's files can be much larger than its entries.
-#[test]
-fn a_log_whose_files_have_outgrown_its_margin_is_released() {
-    let mut node = Node::starting(1, EngineConfig { log_margin_bytes: 1_000, ..config() }).takes_over(1);
-    let applied = node.engine.raft().applied_index();
-    for (log_bytes, first) in [(8_000, Index(1)), (8_008, applied.next())] {
-        node.give(Event::Space(Space { free_bytes: u64::MAX, log_bytes, ..Space::default() }));
-        (0..2).for_each(|_| node.give(Event::Flushed(applied)));
-        assert_eq!(node.engine.raft().first_index(), first, "{log_bytes} bytes");
-    }
-}
-
-/// If the log kept its usual margin of old entries on a nearly full disk, small entries alone could use up
-/// the remaining space.
-#[test]
-fn a_log_on_a_low_disk_is_released_at_once() {
-    let config = EngineConfig { log_margin_bytes: 1_000, disk_headroom_bytes: 1_000, ..config() };
-    let mut node = Node::starting(1, config).takes_over(1);
-    let applied = node.engine.raft().applied_index();
-    for (free_bytes, first) in [(1_000, Index(1)), (999, applied.next())] {
-        node.give(Event::Space(Space { free_bytes, ..Space::default() }));
-        node.give(Event::Flushed(applied));
-        assert_eq!(node.engine.raft().first_index(), first, "{free_bytes} bytes are free");
-    }
-}
-
 /// Log entries that an installed snapshot covers are not applied individually, so the outcomes of their
 /// writes are unknown.
 #[test]
@@ -222,7 +195,7 @@ fn log_stage(disk: &SimDisk, headroom_bytes: u64) -> LogStage {
     let bootstrapping = [Raft::bootstrap_entry(&membership())];
     let hard_state = HardState { term: TERM, vote: None };
     let log = Log::create(folder(disk), LogConfig::default(), IDENTITY, start, hard_state, &bootstrapping);
-    LogStage::new(log.unwrap(), balsa_log::Archive::new(folder(disk)), headroom_bytes)
+    LogStage::new(log.unwrap(), balsa_log::Archive::new(folder(disk)), headroom_bytes, 0)
 }
 
 #[test]
@@ -313,7 +286,7 @@ fn entries_wait_soon_after_the_disk_has_no_headroom_any_more() {
         !stage.run(&mut VecDeque::from([job])).unwrap().full
     };
     assert!(append(2));
-    disk.set_capacity(Some(disk.used_bytes() + HEADROOM));
+    disk.set_capacity(Some(disk.used_bytes() + HEADROOM / 2));
     let more = (3..1_000).take_while(|index| append(*index)).count();
     assert!(more * 4096 <= 64 << 10, "{more} more were taken");
     disk.set_capacity(None);

@@ -61,7 +61,7 @@ fn each_call_fails_once() {
                     Err(LogError::Poisoned(_)) => {
                         assert!(matches!(synced, Err(LogError::Poisoned(_))), "{context}: {synced:?}");
                         assert!(matches!(log.mark(), Err(LogError::Poisoned(_))), "{context}");
-                        assert!(matches!(log.next_segment(), Err(LogError::Poisoned(_))), "{context}");
+                        assert!(matches!(log.next_segment(0), Err(LogError::Poisoned(_))), "{context}");
                     }
                     Err(error) => panic!("{context}: {error}"),
                 }

@@ -30,6 +30,7 @@ fn member(text: &str) -> MemberStatus {
         impairment: None,
         is_damaged: false,
         is_low_on_disk: false,
+        space: None,
         heard_ms_ago: None,
         free_bytes: None,
     }

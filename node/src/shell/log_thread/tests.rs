@@ -25,7 +25,7 @@ fn lane_with_headroom(disk: &SimDisk, headroom_bytes: u64) -> (LogLane, LogThrea
     let start = LogStart { index: Index(0), term: Term(0), membership: Bytes::new() };
     let log =
         Log::create(folder(disk), LogConfig::default(), IDENTITY, start, HardState::default(), &[]).unwrap();
-    let stage = LogStage::new(log, balsa_log::Archive::new(folder(disk)), headroom_bytes);
+    let stage = LogStage::new(log, balsa_log::Archive::new(folder(disk)), headroom_bytes, 0);
     LogLane::new(Writer::new(stage, Arc::new(Metrics::new().unwrap())))
 }
 

@@ -29,6 +29,8 @@ pub(crate) struct Frozen {
     pub(crate) position: Position,
     /// The approximate memory usage, in bytes.
     pub(crate) bytes: usize,
+    /// The approximate size that the flush writes, in bytes.
+    pub(crate) file_bytes: u64,
     /// The number of changes in the memtable.
     pub(crate) changes: usize,
     /// The prefix rules at `position`.

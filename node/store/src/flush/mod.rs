@@ -41,10 +41,21 @@ use crate::row_store::{Change, RowSnapshot, RowStore};
 
 /// Each flush sweeps up to this many bytes for garbage, or twice as many as the flush adds if that is more.
 const SWEEP_BYTES: usize = 64 << 20;
-/// The disk space that a flush needs in addition to its rows.
-const FLUSH_HEADROOM_BYTES: u64 = 1 << 20;
 /// The approximate size of a history row on disk, without its key and value.
-pub(crate) const HISTORY_ROW_BYTES: u64 = 40;
+const HISTORY_ROW_BYTES: u64 = 40;
+/// The approximate size of a key's row on disk, without its key and value.
+const KEY_ROW_BYTES: u64 = 24;
+
+/// Estimates the space that the first change of a key takes on disk. A small value is stored twice: with its
+/// key, and in the history.
+pub(crate) fn file_bytes(key_len: usize, value_len: usize) -> u64 {
+    HISTORY_ROW_BYTES + (key_len + value_len) as u64 + key_row_bytes(key_len, value_len as u64)
+}
+
+fn key_row_bytes(key_len: usize, value_len: u64) -> u64 {
+    let inline_bytes = if value_len <= INLINE_VALUE_BYTES_MAX as u64 { value_len } else { 0 };
+    KEY_ROW_BYTES + key_len as u64 + inline_bytes
+}
 
 /// A flushed overlay (memtable) and the row cache that was in use with it, both waiting to be freed.
 pub(crate) type Retired = (Arc<Frozen>, RowCache);
@@ -62,6 +73,8 @@ pub struct FlushJob {
     pub(crate) retired: Cell<Option<Retired>>,
     /// The minimum number of rows that this flush scans for garbage.
     pub(crate) sweep_rows: usize,
+    /// The disk space that the flush needs in addition to the overlay's rows, as for the sweep's tombstones.
+    pub(crate) overhead_bytes: u64,
 }
 
 impl FlushJob {
@@ -98,8 +111,7 @@ impl FlushJob {
     /// space from the log.
     fn check_free_space(&self) -> Result<(), RowStoreError> {
         let free = self.row_store.free_bytes()?;
-        // Small values are written twice: with their keys and in history.
-        let needed = 2 * self.frozen.bytes as u64 + FLUSH_HEADROOM_BYTES;
+        let needed = self.frozen.file_bytes + self.overhead_bytes;
         if free >= needed {
             return Ok(());
         }
@@ -127,8 +139,9 @@ impl FlushJob {
 
         // Collect and sort all rows other than the new keys and history, including the new metadata row.
         let position = self.frozen.position;
-        let periods = self.periods(&changes.history, self.row_store.size_bytes());
-        let durable = Durable { position, live_keys: changes.live_keys, sweep: sweep.done, periods };
+        let (periods, key_bytes) = self.account_for(&changes.history);
+        let live_keys = changes.live_keys;
+        let durable = Durable { position, live_keys, sweep: sweep.done, periods, key_bytes: Some(key_bytes) };
         let mut system: BTreeMap<Bytes, Option<Bytes>> = sweep.rows.into_iter().collect();
         system.extend(self.frozen.system.iter());
         system.extend(self.stamp_rows(beneath, durable.sweep.swept)?);
@@ -170,14 +183,11 @@ impl FlushJob {
         Ok(durable)
     }
 
-    /// Returns the periods of the history after this flush. `stored_bytes` is the row store's size before it.
-    fn periods(&self, history: &[HistoryChange<'_>], stored_bytes: u64) -> Arc<[Period]> {
+    /// Returns the periods of the history and the size of the keys after this flush.
+    fn account_for(&self, history: &[HistoryChange<'_>]) -> (Arc<[Period]>, u64) {
         let position = &self.frozen.position;
         let earlier = &self.durable.periods;
-
-        // A clear deletes keys without reading them, so their size can only be estimated.
-        let reclaimable_bytes = earlier.iter().map(|period| period.reclaimable_bytes).sum();
-        let mut live_bytes = stored_bytes.saturating_sub(reclaimable_bytes);
+        let mut key_bytes = self.durable.key_bytes.unwrap_or_default();
 
         // The oldest releases recorded no periods, so the first one may include their history.
         let is_complete = !earlier.is_empty() || self.durable.position.revision <= position.compacted;
@@ -185,7 +195,8 @@ impl FlushJob {
         let revisions = history.chunk_by(|one, next| one.revision() == next.revision()).map(|changes| {
             let reclaimable = changes.iter().map(|change| match change {
                 HistoryChange::Key { replaced_bytes, .. } => *replaced_bytes,
-                HistoryChange::Clear(_) => live_bytes,
+                // A clear deletes keys without reading them, so their size can only be estimated.
+                HistoryChange::Clear(_) => key_bytes,
             });
             let period = Period {
                 last_revision: changes[0].revision(),
@@ -194,10 +205,14 @@ impl FlushJob {
                 reclaimable_bytes: reclaimable.sum(),
                 is_complete,
             };
-            live_bytes = (live_bytes + period.bytes).saturating_sub(period.reclaimable_bytes);
+
+            let added_bytes =
+                period.bytes + changes.iter().map(HistoryChange::new_key_row_bytes).sum::<u64>();
+            key_bytes = (key_bytes + added_bytes).saturating_sub(period.reclaimable_bytes);
             period
         });
-        periods::record(earlier, revisions, position.compacted)
+        let periods = periods::record(earlier, revisions, position.compacted);
+        (periods, key_bytes)
     }
 
     /// Returns the rows for the memtable's stamps, and the deletions of the blocks that this flush has swept.
@@ -257,14 +272,20 @@ impl FlushJob {
 
                 // Estimate the space that compacting this change will free.
                 let replaced_len = match rows.peek() {
-                    Some((_, (_, older))) => Some(older.value.len() as u64),
-                    // Without a lookup, the old value is presumed to be as long as the new one.
+                    Some((_, (_, older))) => (version > 1).then_some(older.value.len() as u64),
+                    // The key rows of old releases lack the length, which is then presumed to be unchanged.
                     None if replaces_flushed && version > 1 => {
-                        Some(base.and_then(KeyRow::value_len).unwrap_or(row.value.len() as u64))
+                        let known_len = base.and_then(KeyRow::value_len).or(row.previous_len.map(u64::from));
+                        Some(known_len.unwrap_or(row.value.len() as u64))
                     }
                     None => None,
                 };
-                let replaced_bytes = replaced_len.map_or(0, |len| HISTORY_ROW_BYTES + key.len() as u64 + len);
+                let replaced_bytes = replaced_len.map_or(0, |len| {
+                    let history_bytes = HISTORY_ROW_BYTES + key.len() as u64 + len;
+                    // A deletion also takes its own history row and the key's row with it.
+                    let deletion_bytes = HISTORY_ROW_BYTES + key.len() as u64 + key_row_bytes(key.len(), len);
+                    history_bytes + if row.deleted { deletion_bytes } else { 0 }
+                });
                 changes.history.push(HistoryChange::Key { change, previous, replaced_bytes });
             }
         }
@@ -337,6 +358,16 @@ impl HistoryChange<'_> {
         let HistoryChange::Key { change, .. } = self else { return HISTORY_ROW_BYTES };
         let key_copies = if change.row.shared { 2 } else { 1 };
         HISTORY_ROW_BYTES + (key_copies * change.key.len() + change.row.value.len()) as u64
+    }
+
+    /// Estimates the size of the key's row if this change creates the key.
+    fn new_key_row_bytes(&self) -> u64 {
+        match self {
+            HistoryChange::Key { change, .. } if change.version == 1 => {
+                key_row_bytes(change.key.len(), change.row.value.len() as u64)
+            }
+            _ => 0,
+        }
     }
 
     fn revision(&self) -> u64 {

@@ -38,6 +38,8 @@ pub(crate) struct Durable {
     pub(crate) sweep: Sweep,
     /// The readable history, oldest first. Like the sweep, its division is local to a node.
     pub(crate) periods: Arc<[Period]>,
+    /// See [`HistorySize::key_bytes`](crate::HistorySize::key_bytes). `None` until a store has measured it.
+    pub(crate) key_bytes: Option<u64>,
 }
 
 impl Durable {
@@ -64,6 +66,7 @@ impl Durable {
             timeline: self.position.timeline,
             hold: self.position.hold,
             periods: self.periods.to_vec(),
+            key_bytes: self.key_bytes,
             live_keys: self.live_keys,
             swept: self.sweep.swept,
             clear_swept: self.sweep.clear_swept,
@@ -103,6 +106,7 @@ impl Durable {
                 hold: row.hold,
             },
             periods: row.periods.into(),
+            key_bytes: row.key_bytes,
             live_keys: row.live_keys,
             sweep: Sweep {
                 swept: row.swept,
@@ -143,6 +147,7 @@ mod tests {
                 journals: [(13, JournalState { bytes: 14, ..JournalState::default() })].into(),
             },
             periods: Default::default(),
+            key_bytes: Some(15),
         }
     }
 

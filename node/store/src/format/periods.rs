@@ -44,7 +44,7 @@ impl Period {
     }
 }
 
-/// The extent of the readable history, and the space that compacting it would free. All sizes are estimates.
+/// The extent of the readable history, and the space that it and the keys take. All sizes are estimates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HistorySize {
     /// The oldest readable revision.
@@ -53,23 +53,30 @@ pub struct HistorySize {
     pub revision: u64,
     /// The flushed history, oldest first. The first periods may be compacted already.
     pub periods: Arc<[Period]>,
-    /// The size of the active overlay, whose changes are in no period yet.
+    /// The size of the flushed rows that no compaction frees: keys, kept history and the system tables.
+    pub key_bytes: u64,
+    /// The size that the overlays (memtables) will have on disk. Their changes are in no period yet.
     pub unflushed_bytes: u64,
-    /// The size of all changes since the store was opened.
-    pub written_bytes: u64,
+    /// Whether a flush is running.
+    pub is_flushing: bool,
 }
 
 impl HistorySize {
+    /// Returns the size of the keys and the readable history, whether flushed or not.
+    pub fn data_bytes(&self) -> u64 {
+        self.key_bytes + self.reclaimable_bytes(u64::MAX) + self.unflushed_bytes
+    }
+
     /// Returns the space that a compaction up to `revision` frees.
     pub fn reclaimable_bytes(&self, revision: u64) -> u64 {
         self.reclaimable_periods(revision).map(|period| period.reclaimable_bytes).sum()
     }
 
-    /// Returns whether [`HistorySize::reclaimable_bytes`] covers all of the flushed history.
-    pub fn is_complete(&self) -> bool {
-        let mut readable =
-            self.periods.iter().filter(|period| period.last_revision > self.compacted).peekable();
-        readable.peek().is_some() && readable.all(|period| period.is_complete)
+    /// Returns the newest readable revision that a release before 0.6 has flushed. Much of the history up to
+    /// there may count as [`HistorySize::key_bytes`].
+    pub fn last_unmeasured_revision(&self) -> Option<u64> {
+        let last = self.periods.iter().rfind(|period| !period.is_complete)?;
+        (last.last_revision > self.compacted).then_some(last.last_revision)
     }
 
     /// Returns the lowest revision whose compaction frees `bytes`, or as much as is possible up to `limit`.

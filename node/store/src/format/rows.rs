@@ -365,6 +365,9 @@ pub(crate) struct MetaRow {
     /// The journals that are not empty, by ID.
     #[prost(btree_map = "uint64, message", tag = "19")]
     pub(crate) journals: BTreeMap<u64, JournalState>,
+    /// See [`HistorySize::key_bytes`](crate::HistorySize::key_bytes). Releases before 0.7 drop this field.
+    #[prost(uint64, optional, tag = "20")]
+    pub(crate) key_bytes: Option<u64>,
 }
 
 /// The size of a kept prefix's [journal](super::journal), and the progress of its sweep.

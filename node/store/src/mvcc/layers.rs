@@ -81,6 +81,11 @@ impl Values {
 }
 
 impl Resolved {
+    /// Returns the length of the stored value, if it is known.
+    pub(crate) fn value_len(&self) -> Option<u32> {
+        self.value_bytes.and_then(|bytes| bytes.try_into().ok())
+    }
+
     /// Returns whether the key exists after this change, given the revision of the newest clear (delete-all).
     pub(crate) fn is_live(&self, last_clear: u64) -> bool {
         !self.deleted && self.revision > last_clear

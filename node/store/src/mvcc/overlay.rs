@@ -121,6 +121,8 @@ pub(crate) struct OverlayRow {
     /// The key's previous change, even if it is a deletion. `None` if it is in a lower layer and was not
     /// looked up.
     pub(crate) previous: Option<ChangeAt>,
+    /// The length of the value that a put has replaced, if it was looked up.
+    pub(crate) previous_len: Option<u32>,
     /// Whether other keys changed at the same revision.
     pub(crate) shared: bool,
     /// The lease that the key is attached to, or 0 for none.
@@ -386,6 +388,7 @@ mod tests {
             deleted: false,
             counters: Counters::Known { create_revision: 1, version: 1 },
             previous: Some(ChangeAt::default()),
+            previous_len: None,
             shared: false,
             lease: 0,
             nth: 0,

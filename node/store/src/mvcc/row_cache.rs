@@ -189,9 +189,19 @@ mod tests {
         let overlay = || {
             let overlay = Overlay::default();
             let counters = Counters::Deferred { first: 5, delta: 1, floor: 0, guessed_new: false };
-            let (deleted, previous, shared, lease, nth, content_type) = Default::default();
+            let (deleted, previous, previous_len, shared, lease, nth, content_type) = Default::default();
             let value = Bytes::from("value");
-            let row = OverlayRow { deleted, counters, previous, shared, lease, nth, content_type, value };
+            let row = OverlayRow {
+                deleted,
+                counters,
+                previous,
+                previous_len,
+                shared,
+                lease,
+                nth,
+                content_type,
+                value,
+            };
             overlay.insert(Bytes::from("x"), 5, row);
             Arc::new(overlay)
         };

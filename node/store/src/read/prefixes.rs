@@ -74,17 +74,10 @@ impl View {
 
     /// Returns a view for reading the history of `keys`, and of no other keys. If one rule keeps the history
     /// of them all, the view's compacted revision is that rule's floor.
-    pub fn with_kept_history(self, (start, end): KeyRange<'_>) -> View {
-        let (Bound::Included(start) | Bound::Excluded(start)) = start else { return self };
-        let Some((prefix, kept)) = self.prefix_rules().keeping(start) else { return self };
-        let is_within = match end {
-            Bound::Included(last) => last.starts_with(prefix),
-            Bound::Excluded(end) => end_of_prefix(prefix).is_some_and(|limit| end <= &limit[..]),
-            Bound::Unbounded => false,
-        };
-        if !is_within || kept.floor == self.compacted_revision() {
+    pub fn with_kept_history(self, keys: KeyRange<'_>) -> View {
+        let Some(kept) = self.keeping_all(keys).filter(|kept| kept.floor != self.compacted_revision()) else {
             return self;
-        }
+        };
 
         // The key index and the counts cover all keys, so they cannot go below the compacted revision.
         let layers = Layers { keys: Arc::default(), ..self.state.layers.clone() };
@@ -92,6 +85,22 @@ impl View {
         let state =
             Published { layers, position, counts: Arc::default(), kept: Some(kept), ..(*self.state).clone() };
         View { state: Arc::new(state) }
+    }
+
+    /// Returns whether one prefix keeps the history of all `keys`, so that a compaction leaves it readable.
+    pub fn keeps_history_of(&self, keys: KeyRange<'_>) -> bool {
+        self.keeping_all(keys).is_some()
+    }
+
+    fn keeping_all(&self, (start, end): KeyRange<'_>) -> Option<KeptHistory> {
+        let (Bound::Included(start) | Bound::Excluded(start)) = start else { return None };
+        let (prefix, kept) = self.prefix_rules().keeping(start)?;
+        let is_within = match end {
+            Bound::Included(last) => last.starts_with(prefix),
+            Bound::Excluded(end) => end_of_prefix(prefix).is_some_and(|limit| end <= &limit[..]),
+            Bound::Unbounded => false,
+        };
+        is_within.then_some(kept)
     }
 
     /// Returns a view for reading `keys` at one revision, which may be in their

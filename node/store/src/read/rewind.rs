@@ -97,7 +97,7 @@ impl View {
         let position =
             Position { compacted: self.revision(), last_clear: 0, timeline: None, ..self.position() };
         let sweep = Sweep { swept: self.revision(), ..Sweep::default() };
-        let meta = Durable { position, live_keys: report.keys, sweep, periods: Default::default() }.to_row();
+        let meta = Durable { position, live_keys: report.keys, sweep, ..Durable::default() }.to_row();
         sink.add_row(Bytes::from_static(META_KEY), meta.encode_to_vec().into())?;
         self.copy_tables(META_KEY[0] + 1, TABLE_JOURNALS, &mut sink)?;
 

@@ -15,6 +15,7 @@ use super::live_scan::LiveScan;
 use crate::access::Access;
 use crate::command::Value;
 use crate::error::StoreError;
+use crate::format::periods::HistorySize;
 use crate::mvcc::count_cache::CountCache;
 use crate::mvcc::layers::{Layers, Resolved, Values};
 use crate::mvcc::read_point::ReadPoint;
@@ -61,6 +62,7 @@ pub(crate) struct Published {
     pub(crate) layers: Layers,
     pub(crate) position: Position,
     pub(crate) stats: Stats,
+    pub(crate) history: HistorySize,
     pub(crate) table: Arc<LeaseTable>,
     pub(crate) access: Arc<Access>,
     pub(crate) counts: Arc<CountCache>,
@@ -140,9 +142,9 @@ impl View {
         self.state.layers.row_store.size_bytes() + self.state.stats.overlay_bytes
     }
 
-    /// Returns whether [`View::size_bytes`] includes files that have been merged into others since.
-    pub fn has_obsolete_files(&self) -> bool {
-        self.state.layers.row_store.is_outdated()
+    /// Returns the space that the keys and the history take, without garbage.
+    pub fn history_size(&self) -> &HistorySize {
+        &self.state.history
     }
 
     /// Returns statistics for the metrics.

@@ -13,6 +13,7 @@
 
 pub(crate) mod disk;
 pub(crate) mod memory;
+pub(crate) mod unreadable;
 
 use std::ops::{Bound, Range};
 use std::sync::Arc;
@@ -61,6 +62,11 @@ pub trait RowStore: Send + Sync + 'static {
     /// not block.
     fn garbage_bytes(&self) -> u64 {
         0
+    }
+
+    /// Returns whether [`RowStore::size_bytes`] may still fall without another ingestion. Does not block.
+    fn is_merging(&self) -> bool {
+        false
     }
 
     /// Returns the free disk space in bytes. 0 if nothing can be ingested.

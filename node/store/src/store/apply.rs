@@ -15,7 +15,7 @@ use crate::command::{
     Reply, RevokeTokens, SessionOpened, SetFeatureLevel, User,
 };
 use crate::error::{ApplyError, StoreError};
-use crate::flush::HISTORY_ROW_BYTES;
+use crate::flush;
 use crate::flush::frozen::wrong_guesses;
 use crate::format::rows::{self, ChangeAt, TABLE_ROLES, TABLE_TOKENS, TABLE_USERS};
 use crate::level::{EFFECTS_LEVEL, FEATURE_LEVEL, SHARES_LEVEL};
@@ -196,7 +196,8 @@ impl Store {
         };
         self.active.key_count.delta += i64::from(current.is_none());
         self.accounts.apply(&mut self.active.system, growth);
-        self.insert_put(put, lease, counters, Some(last_change));
+        let previous_len = current.as_ref().and_then(Resolved::value_len);
+        self.insert_put(put, lease, counters, Some(last_change), previous_len);
 
         let previous = current.filter(|_| put.want_previous).map(Resolved::into_value);
         Ok(CommandResult::Put(PutDone { revision, previous }))
@@ -258,15 +259,24 @@ impl Store {
         };
 
         self.active.key_count.delta += i64::from(is_new);
-        self.insert_put(put, lease, counters, previous);
+        let previous_len = newest.and_then(|(_, row)| row.value.len().try_into().ok());
+        self.insert_put(put, lease, counters, previous, previous_len);
         revision
     }
 
-    fn insert_put(&mut self, put: &Put, lease: u64, counters: Counters, previous: Option<ChangeAt>) {
+    fn insert_put(
+        &mut self,
+        put: &Put,
+        lease: u64,
+        counters: Counters,
+        previous: Option<ChangeAt>,
+        previous_len: Option<u32>,
+    ) {
         let row = OverlayRow {
             deleted: false,
             counters,
             previous,
+            previous_len,
             shared: false,
             lease,
             nth: 0,
@@ -301,7 +311,7 @@ impl Store {
         self.position.revision = revision;
 
         self.active.changes += 1;
-        self.written_bytes += HISTORY_ROW_BYTES + (key.len() + row.value.len()) as u64;
+        self.active.file_bytes += flush::file_bytes(key.len(), row.value.len());
         self.active.row_bytes +=
             ROW_BYTES + key.len() + row.value.len() + row.content_type.as_ref().map_or(0, String::len);
         if matches!(row.counters, Counters::Deferred { guessed_new: true, .. }) {
@@ -330,6 +340,7 @@ impl Store {
             deleted: true,
             counters: Counters::Known { create_revision: row.create_revision, version: row.version + 1 },
             previous: Some(row.at()),
+            previous_len: None,
             shared: false,
             lease: 0,
             nth: 0,

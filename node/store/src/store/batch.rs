@@ -109,6 +109,7 @@ impl Store {
     fn insert_change(&mut self, change: Effective, revision: u64, shared: bool) {
         let Effective { key, staged, nth, current, is_live } = change;
         let previous = Some(current.as_ref().map(Resolved::at).unwrap_or_default());
+        let previous_len = current.as_ref().and_then(Resolved::value_len);
         let counters = match &current {
             Some(row) if is_live => {
                 Counters::Known { create_revision: row.create_revision, version: row.version + 1 }
@@ -120,7 +121,17 @@ impl Store {
             Staged::Put { value, content_type, lease } => {
                 self.active.key_count.delta += i64::from(!is_live);
                 let value = self.active.arena.copy(&value);
-                OverlayRow { deleted: false, counters, previous, shared, lease, nth, content_type, value }
+                OverlayRow {
+                    deleted: false,
+                    counters,
+                    previous,
+                    previous_len,
+                    shared,
+                    lease,
+                    nth,
+                    content_type,
+                    value,
+                }
             }
             Staged::Delete => {
                 self.active.key_count.delta -= 1;
@@ -128,6 +139,7 @@ impl Store {
                     deleted: true,
                     counters,
                     previous,
+                    previous_len,
                     shared,
                     lease: 0,
                     nth,

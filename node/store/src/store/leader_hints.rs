@@ -20,13 +20,11 @@ pub struct LeaderHints {
     pub cleanup_ms: Option<u64>,
     /// History has exceeded its limit: the leader should propose to compact up to this revision.
     pub wants_compaction: Option<u64>,
-    /// The revision up to which history exceeds `history_revisions`, regardless of its minimum age.
-    pub extra_history: Option<u64>,
     /// The compaction that brings a kept prefix back within its budget.
     pub trim: Option<CompactKept>,
-    /// The oldest revision that a recent revert may still need. The two revisions above stay below it.
+    /// The oldest revision that a recent revert may still need. `wants_compaction` stays below it.
     pub held: Option<u64>,
-    /// The space that the history takes.
+    /// The space that the keys and the history take.
     pub history: HistorySize,
 }
 
@@ -38,7 +36,6 @@ impl Default for LeaderHints {
             due_ms: None,
             cleanup_ms: None,
             wants_compaction: None,
-            extra_history: None,
             trim: None,
             held: None,
             history: HistorySize::default(),
@@ -79,8 +76,6 @@ impl Store {
     /// Returns the facts about the applied state that tell a leader when to propose an expiry or a
     /// compaction.
     pub fn leader_hints(&self) -> LeaderHints {
-        let Position { revision, compacted, .. } = self.position;
-
         let hold_ms = self.active_hold().map(|hold| hold.until_ms);
         let count_ms = self.next_to_count().map(|_| 0);
         let cleanups_ms = [self.replies.next_expiry_ms(), self.sessions.next_expiry_ms(), hold_ms, count_ms];
@@ -90,16 +85,9 @@ impl Store {
             due_ms: self.leases.next_due_ms(),
             cleanup_ms: cleanups_ms.into_iter().flatten().min(),
             wants_compaction: self.wants_compaction(),
-            extra_history: self.allowed(self.extra_history()),
             trim: self.trim,
             held: self.active_hold().map(|hold| hold.revision),
-            history: HistorySize {
-                compacted,
-                revision,
-                periods: self.durable.periods.clone(),
-                unflushed_bytes: self.active_bytes() as u64,
-                written_bytes: self.written_bytes,
-            },
+            history: self.history_size(),
         }
     }
 

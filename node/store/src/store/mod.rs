@@ -28,6 +28,7 @@ mod digest;
 pub(crate) mod leader_hints;
 mod repair;
 pub(crate) mod revision_jump;
+mod size;
 mod stamps;
 
 use std::sync::Arc;
@@ -46,6 +47,7 @@ use crate::flush::frozen::{Frozen, KeyCountDelta};
 use crate::flush::progress::Progress;
 use crate::flush::{FlushJob, Retired};
 use crate::format::durable::Durable;
+use crate::format::periods::HistorySize;
 use crate::format::rows::META_KEY;
 use crate::mvcc::count_cache::CountCache;
 use crate::mvcc::layers::Layers;
@@ -77,8 +79,8 @@ pub struct Store {
     /// The last overlay (memtable) that was flushed. Freeing its many rows takes milliseconds, so the next
     /// flush job frees them.
     retired: Option<Retired>,
-    /// See [`HistorySize::written_bytes`](crate::HistorySize::written_bytes).
-    written_bytes: u64,
+    /// Whether the rows were deleted to make room for a snapshot ([`Store::discard`]).
+    is_discarded: bool,
     /// The state of the row store after the last flush.
     durable: Durable,
     replies: Replies,
@@ -129,8 +131,8 @@ struct Active {
     changes: usize,
     /// The total size of the log entries applied since the memtable was started, in bytes.
     entry_bytes: usize,
-    /// The number of batches published since the memtable was started.
-    batches: u64,
+    /// The approximate size that the memtable's changes will have on disk, in bytes.
+    file_bytes: u64,
     /// Whether a prefix rule or a floor has changed, which the journals reflect only after a flush.
     has_changed_prefixes: bool,
 }
@@ -188,6 +190,7 @@ impl Store {
             table: Arc::clone(&leases.table),
             access: Arc::clone(&access),
             stats: Stats::default(),
+            history: HistorySize::default(),
             prefixes: Arc::clone(&prefixes),
             accounts: Arc::clone(&accounts),
             table_space: Arc::clone(&table_space),
@@ -203,7 +206,7 @@ impl Store {
             active: Active::default(),
             frozen: None,
             retired: None,
-            written_bytes: 0,
+            is_discarded: false,
             durable,
             replies,
             sessions,
@@ -221,6 +224,7 @@ impl Store {
         };
 
         store.plan_trim();
+        store.correct_key_bytes();
         store.publish();
         Ok(store)
     }
@@ -427,7 +431,6 @@ impl Store {
 
     /// Makes everything applied so far visible to readers. Call this once per batch of log entries.
     pub fn publish(&mut self) {
-        self.active.batches += 1;
         self.publish_state(self.applied_state());
     }
 
@@ -448,7 +451,12 @@ impl Store {
     fn publish_state(&mut self, state: Published) {
         let tables = self.leases.crowding().into_iter().chain(self.sessions.crowding());
         let crowded = tables.flatten().chain(self.replies.crowding()).collect();
-        self.published.store(Arc::new(Published { stats: self.stats(), crowded, ..state }));
+        self.published.store(Arc::new(Published {
+            stats: self.stats(),
+            history: self.history_size(),
+            crowded,
+            ..state
+        }));
     }
 
     /// Returns the applied state, without statistics.
@@ -457,6 +465,7 @@ impl Store {
             layers: self.layers.clone(),
             position: self.position,
             stats: Stats::default(),
+            history: HistorySize::default(),
             crowded: Vec::new(),
             table: Arc::clone(&self.leases.table),
             access: Arc::clone(&self.access),
@@ -506,7 +515,6 @@ impl Store {
         // Even log entries that change nothing stay in the log and in the leader's memory until a memtable
         // flush.
         let is_old = self.applied_index() - self.durable_index() >= self.config.overlay_entries
-            || self.active.batches >= self.config.overlay_batches
             || self.active.entry_bytes >= LOG_TO_OVERLAY * self.config.overlay_bytes;
         let has_garbage = self.durable.sweep_is_behind();
 
@@ -525,8 +533,13 @@ impl Store {
         if has_new_garbage { self.force_rotate() } else { None }
     }
 
-    /// Takes a new snapshot of the row store if the current one pins obsolete files.
+    /// Corrects the store's logical size, and takes a new snapshot of the row store if the current one pins
+    /// obsolete files.
     pub fn renew_view(&mut self) {
+        if self.correct_key_bytes() {
+            self.publish_again();
+        }
+
         // A damaged store keeps its snapshot, because a newer one may no longer report the damage.
         if !self.layers.row_store.is_outdated() || self.damage().is_some() {
             return;
@@ -558,6 +571,7 @@ impl Store {
 
         // Start an empty overlay. Reads keep using the frozen one until its flush has ended.
         let bytes = self.active_bytes();
+        let file_bytes = self.active_file_bytes();
         let active = std::mem::take(&mut self.active);
         let next = Arc::new(self.layers.active.successor());
         let frozen = Arc::new(Frozen {
@@ -568,6 +582,7 @@ impl Store {
             key_count: active.key_count,
             position: self.position,
             bytes,
+            file_bytes,
             changes: active.changes,
             prefixes: Arc::clone(&self.prefixes),
             progress: Progress::default(),
@@ -583,6 +598,7 @@ impl Store {
             frozen,
             retired: std::cell::Cell::new(self.retired.take()),
             sweep_rows: self.config.sweep_rows,
+            overhead_bytes: self.config.overlay_bytes as u64 / 16,
         })
     }
 
@@ -598,8 +614,13 @@ impl Store {
     }
 
     /// Drops the flushed overlay (memtable). `index` is the return value of [`FlushJob::run`]. The result of
-    /// a flush that was cancelled by a snapshot is ignored.
+    /// a flush that was cancelled by a snapshot or by [`Store::discard`] is ignored.
     pub fn handle_flushed(&mut self, index: u64) -> Result<(), StoreError> {
+        if self.is_discarded {
+            self.frozen = None;
+            return Ok(());
+        }
+
         let expected = self.frozen.as_ref().map(|frozen| frozen.position.applied_index);
         // A flush that only removes garbage has the same index as the previous flush, and a cancelled flush
         // has a lower one.
@@ -624,6 +645,7 @@ impl Store {
         self.layers.frozen = None;
         self.layers.flushed_revision = self.durable.position.revision;
         self.layers.row_store = CachedRows::of(self.row_store.snapshot());
+        self.correct_key_bytes();
 
         // A published state older than the flush needs the previous snapshot of the row store, because the
         // new snapshot has only the newest change of each key. In that case, the next `publish` switches to

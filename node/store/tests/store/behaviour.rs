@@ -626,24 +626,6 @@ fn all_overlay_contents_count_until_they_are_flushed() {
     assert!(bench.store.stats().overlay_bytes >= before + 4_000);
 }
 
-/// Each batch of log entries takes one disk block of the log, which cannot be released until the next
-/// memtable flush.
-#[test]
-fn many_small_batches_trigger_a_flush() {
-    let mut bench = Bench::new(StoreConfig { overlay_batches: 5, ..StoreConfig::default() });
-    bench.apply(0, &command(delete("absent")));
-    bench.flush().unwrap();
-    for _ in 0..2 {
-        for _ in 0..5 {
-            assert!(bench.store.maybe_rotate().is_none());
-            bench.apply(0, &command(delete("absent")));
-            bench.store.publish();
-        }
-        let index = bench.store.maybe_rotate().expect("it is due").run().unwrap();
-        bench.store.handle_flushed(index).unwrap();
-    }
-}
-
 #[test]
 fn the_sweep_keeps_up_with_writes_on_a_minimal_budget() {
     let mut bench = Bench::new(StoreConfig { sweep_rows: 1, ..StoreConfig::default() });

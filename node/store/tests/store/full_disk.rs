@@ -105,15 +105,14 @@ fn a_flush_that_may_not_fit_is_not_tried() {
     for number in 0..20 {
         put(&mut store, &format!("key-{number}"), &"v".repeat(100_000));
     }
-    // A small value is written twice: in its key's row and in its history row.
-    let twice = 2 * store.stats().overlay_bytes;
+    let values = 20 * 100_000;
     let job = store.force_rotate().unwrap();
-    for free in [0, twice / 2, twice] {
+    for free in [0, values / 2, values] {
         row_store.free.store(free, Ordering::Relaxed);
         assert!(job.run().unwrap_err().is_disk_full(), "{free} bytes are left");
     }
     assert_eq!(row_store.tried.load(Ordering::Relaxed), 0);
-    row_store.free.store(twice + (2 << 20), Ordering::Relaxed);
+    row_store.free.store(values + (2 << 20), Ordering::Relaxed);
     assert_eq!(job.run().unwrap(), 20);
 }
 

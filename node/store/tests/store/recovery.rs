@@ -80,7 +80,7 @@ fn history_is_kept_for_its_minimum_age_within_the_budget() {
             store.flush().unwrap();
         }
         let hints = Store::open(store.row_store(), config()).unwrap().leader_hints();
-        assert_eq!((hints.wants_compaction, hints.extra_history), (Some(expected), Some(45)));
+        assert_eq!(hints.wants_compaction, Some(expected));
     }
 }
 
@@ -269,7 +269,7 @@ fn no_automatic_compaction_passes_an_unfinished_revert_for_up_to_an_hour() {
         store.flush().unwrap();
         store = Store::open(store.row_store(), config.clone()).unwrap();
         let hints = store.leader_hints();
-        (hints.wants_compaction.max(hints.extra_history), hints.cleanup_ms)
+        (hints.wants_compaction, hints.cleanup_ms)
     };
     assert_eq!(limits(0, Some(7)), (Some(6), Some(300_000)));
     assert_eq!(limits(200_000, Some(500)), (Some(6), Some(500_000)));

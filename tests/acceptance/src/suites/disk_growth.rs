@@ -4,7 +4,9 @@
 //! times in random order while history is compacted. After every round, the data directory must return to at
 //! most twice its size after the initial load, plus the log. Finally all keys are deleted, and the store must
 //! shrink. Anonymous memory is bounded throughout. One small prefix keeps its history, which must survive and
-//! must not hold back any space.
+//! must not hold back any space. The full form also lets a member return on [small volumes](small_volumes).
+
+mod small_volumes;
 
 use crate::support::servers::{Servers, with_peak};
 use crate::verdict::{mib, thousands};
@@ -82,6 +84,9 @@ pub(crate) struct Arguments {
     /// Run only the workload with this data shape.
     #[arg(long)]
     shape: Option<Shape>,
+    /// Let a member return on small volumes, even in the quick form. Needs root.
+    #[arg(long)]
+    small_volumes: bool,
 }
 
 /// Runs the `disk-growth` test for one data shape (number and size of values) or for all, and returns a
@@ -94,6 +99,10 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
         let mut cluster = Cluster::start(1, scale.settings).await?;
         let outcome = measure(&mut cluster, shape, scale).await;
         figures.push(cluster.explain(outcome)?);
+    }
+
+    if arguments.small_volumes || (!quick && only.is_none()) {
+        figures.push(small_volumes::run().await?);
     }
     Ok(figures.join("; "))
 }

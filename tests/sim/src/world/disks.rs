@@ -107,6 +107,25 @@ impl World {
         })
     }
 
+    /// Checks that a majority of the voters has had every entry of a store that its node is about to delete.
+    pub(super) fn check_newer_copies(&self, slot: Slot) -> Result<(), Violation> {
+        let Some(process) = &self.nodes[slot].process else { return Ok(()) };
+        let applied = process.writer.store().applied_index();
+        let voters = &process.engine.raft().membership().voters;
+
+        // A voter may have stopped since its last report.
+        let has_copy = |node: &&SimNode| node.raft().is_none_or(|raft| raft.last_index().0 >= applied);
+        let others =
+            self.nodes.iter().filter(|node| node.id != self.nodes[slot].id && voters.contains(&node.id));
+        let copies = others.filter(has_copy).count();
+        if copies <= voters.len() / 2 && !self.may_have_forked {
+            return Err(Violation(format!(
+                "node {slot} deletes its store, which only {copies} other voters have"
+            )));
+        }
+        Ok(())
+    }
+
     /// Handles a failed start, which is a violation unless an injected fault caused it.
     pub(super) fn start_rejected(&mut self, slot: Slot, error: BootError) -> Result<(), Violation> {
         if let Some(time) = self.failing.remove(&slot) {

@@ -249,6 +249,13 @@ impl World {
                 self.process(slot).apply_queue.push(ApplyJob::Recheck(replay));
                 Ok(())
             }
+            Effect::DiscardStore => {
+                self.report.saw("store deleted for a snapshot");
+                self.trace.line(self.now, format_args!("node {slot} deletes its store"));
+                self.check_newer_copies(slot)?;
+                self.process(slot).apply_queue.push(ApplyJob::Discard);
+                Ok(())
+            }
             Effect::BeginSnapshot { to } => {
                 self.process(slot).apply_queue.push(ApplyJob::BeginSnapshot { to });
                 Ok(())

@@ -84,8 +84,8 @@ impl World {
         settings.log_margin_bytes = 32 * UNIT as usize;
         settings.log_hold_bytes = 256 * UNIT as usize;
         settings.log_archive_bytes = 16_384 * UNIT;
-        settings.max_inflight_appends = 64;
-        settings.max_append_bytes = 64 << 10;
+        settings.max_inflight_appends = 8;
+        settings.max_append_bytes = 2 * UNIT as usize;
         settings.chunk_bytes = 8 << 10;
         settings.chunk_interval = 40 * MILLI;
         settings.starts_at_highest_level = true;
@@ -142,6 +142,7 @@ impl Run {
     fn bring_back(&mut self) -> Result<(), Violation> {
         let Some(slot) = self.away.take() else { return Ok(()) };
         self.world.start_if_down(slot)?;
+        self.expectations.note_entitlement(&self.world);
 
         // Sometimes it crashes again, at any point of its catch-up.
         if self.world.random.chance(300) {

@@ -59,7 +59,10 @@ impl World {
                 }
                 if full {
                     self.report.saw("write waits for a full disk");
-                    self.process(slot).log_running = jobs;
+                    // As in production, later jobs join the retry, because some of them free space.
+                    let process = self.process(slot);
+                    jobs.append(&mut process.log_queue);
+                    process.log_running = jobs;
                     self.plan(100 * MILLI, SimEvent::LogDone { slot, incarnation });
                 } else if self.random.chance(20) {
                     self.plan(100 * MILLI, SimEvent::Idle { slot, incarnation });

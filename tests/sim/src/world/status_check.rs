@@ -247,7 +247,10 @@ impl World {
 
 /// Returns the findings about the members in a node's status.
 pub(super) fn findings(status: &Status) -> Vec<verdict::Finding> {
-    verdict::assess(&response(status), &[], &diagnostics(status), &verdict::Place::Machines).1
+    let (cluster, place) = (response(status), verdict::Place::Machines);
+    let (_, mut findings) = verdict::assess(&cluster, &[], &diagnostics(status), &place);
+    balsa_status::space::add_findings(status, &cluster, &place, &mut findings);
+    findings
 }
 
 fn response(status: &Status) -> balsa_wire::cluster::ClusterAnswer {

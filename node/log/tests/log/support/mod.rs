@@ -103,9 +103,9 @@ pub(crate) enum Step {
 /// Creates the next log segment as the background thread would. Returns `false` if the segment already
 /// existed or was already requested.
 pub(crate) fn prepare(log: &mut Log) -> Result<bool, LogError> {
-    let Some(next) = log.next_segment()? else { return Ok(false) };
+    let Some(next) = log.next_segment(0)? else { return Ok(false) };
     let _ = next.make(); // the log reports a failed segment creation on its next use
-    log.next_segment().map(|_| true)
+    log.next_segment(0).map(|_| true)
 }
 
 impl Model {
@@ -237,7 +237,7 @@ impl Model {
             }
             Step::Prepare => prepare(log).map(|_| ()),
             Step::RequestSegment(make) => {
-                if let Some(next) = log.next_segment()?.filter(|_| make) {
+                if let Some(next) = log.next_segment(0)?.filter(|_| make) {
                     let _ = next.make(); // the log reports a failed segment creation on its next use
                 }
                 Ok(())

@@ -62,6 +62,8 @@ struct Shared {
     failure: OnceLock<RowStoreError>,
     quota_bytes: AtomicU64,
     garbage_bytes: AtomicU64,
+    /// The number of rounds in a row that found nothing to do although writes had paused.
+    idle_rounds: AtomicU64,
     last_flush: Mutex<Instant>,
 }
 
@@ -73,6 +75,7 @@ impl Compactor {
             failure: OnceLock::new(),
             quota_bytes: AtomicU64::new(u64::MAX),
             garbage_bytes: AtomicU64::new(0),
+            idle_rounds: AtomicU64::new(0),
             last_flush: Mutex::new(Instant::now()),
         });
 
@@ -91,6 +94,7 @@ impl Compactor {
     /// Wakes the compaction thread after a flush.
     pub(super) fn notify_flush(&self) {
         *self.shared.last_flush.lock() = Instant::now();
+        self.shared.idle_rounds.store(0, Ordering::Release);
         self.wake();
     }
 
@@ -101,6 +105,12 @@ impl Compactor {
     /// Returns the garbage that the compaction thread last measured, in bytes.
     pub(super) fn garbage_bytes(&self) -> u64 {
         self.shared.garbage_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether more garbage may be reclaimed without another flush.
+    pub(super) fn is_merging(&self) -> bool {
+        // The first idle round measures the garbage exactly, and only the second acts on that.
+        self.shared.idle_rounds.load(Ordering::Acquire) < 2
     }
 
     /// Returns whether the compaction thread's last round skipped a compaction of LSM level 0 for lack of
@@ -157,6 +167,15 @@ enum Outcome {
     Nothing,
 }
 
+/// The result of a round.
+enum Round {
+    Compacted,
+    /// There may be work, which must wait for readers or a repair.
+    Waiting,
+    /// There is no work, or no space for it.
+    Idle,
+}
+
 struct Worker {
     tree: Arc<Tree>,
     free_bytes: FreeBytes,
@@ -190,9 +209,17 @@ impl Worker {
     fn run(mut self) {
         balsa_sys::lower_thread_priority();
         while !self.shared.is_stopping() {
-            match self.round() {
-                Ok(true) => continue,
-                Ok(false) => {}
+            let has_paused = self.shared.time_since_flush() >= PAUSE;
+            let result = self.round();
+            if has_paused && matches!(result, Ok(Round::Idle) | Err(_)) {
+                self.shared.idle_rounds.fetch_add(1, Ordering::Release);
+            } else {
+                self.shared.idle_rounds.store(0, Ordering::Release);
+            }
+
+            match result {
+                Ok(Round::Compacted) => continue,
+                Ok(Round::Waiting | Round::Idle) => {}
                 // The generation has recorded the damage, and rounds do nothing until it is repaired.
                 Err(error) if error.kind == FailureKind::Damage => {}
                 Err(error) if error.is_disk_full() => self.shared.lacks_space.store(true, Ordering::Relaxed),
@@ -205,12 +232,12 @@ impl Worker {
         }
     }
 
-    /// Runs one round of compaction, and returns whether it compacted anything.
-    fn round(&mut self) -> Result<bool, RowStoreError> {
+    /// Runs one round of compaction.
+    fn round(&mut self) -> Result<Round, RowStoreError> {
         self.tree.delete_obsolete_tables();
         self.generation = Arc::clone(self.tree.current().generation());
         if self.generation.damage().is_some() {
-            return Ok(false);
+            return Ok(Round::Waiting);
         }
 
         // When disk space is scarce, drop abandoned rows directly, because their tombstones would first take
@@ -238,6 +265,12 @@ impl Worker {
             }
         }
 
+        // A snapshot or a backup keeps replaced tables on the disk, so rewriting more would only take space.
+        if is_disk_low && self.tree.has_obsolete_tables() {
+            let has_compacted = outcomes.contains(&Outcome::Compacted);
+            return Ok(if has_compacted { Round::Compacted } else { Round::Waiting });
+        }
+
         // Rewrite the key ranges with the most garbage.
         let is_eager = (is_disk_low || self.is_near_quota()) && self.shared.time_since_flush() >= PAUSE;
         let percent = if is_eager { GARBAGE_PERCENT_SCARCE } else { GARBAGE_PERCENT };
@@ -257,7 +290,7 @@ impl Worker {
         if !has_compacted && (is_eager || self.shared.time_since_flush() >= IDLE) {
             self.measure_garbage(Precision::Exact)?;
         }
-        Ok(has_compacted)
+        Ok(if has_compacted { Round::Compacted } else { Round::Idle })
     }
 
     /// Plans one compaction step on the tree's current tables, and runs it.

@@ -41,6 +41,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use lsm_tree::{InternalValue, Slice, ValueType};
+use walkdir::WalkDir;
 
 use super::{Change, Replacement, RowIter, RowSnapshot, RowStore};
 use crate::error::{FailureKind, RowStoreError};
@@ -213,6 +214,10 @@ impl RowStore for DiskRows {
         self.compactor.garbage_bytes()
     }
 
+    fn is_merging(&self) -> bool {
+        self.compactor.is_merging()
+    }
+
     fn free_bytes(&self) -> Result<u64, RowStoreError> {
         if self.is_stalled_at(LEVEL_0_RUNS_MAX) { Ok(0) } else { (self.free_bytes)() }
     }
@@ -304,6 +309,13 @@ impl Replacement for DiskReplacement {
     fn finish(self: Box<Self>) -> Result<(), RowStoreError> {
         self.tree.replace(self.image, self.manifest).map_err(failed("replace"))
     }
+}
+
+/// Returns the size of all files below a directory. Files that are deleted meanwhile, or cannot be read, count
+/// as empty.
+pub fn directory_bytes(directory: &Path) -> u64 {
+    let files = WalkDir::new(directory).into_iter().filter_map(|entry| entry.ok()?.metadata().ok());
+    files.filter(|file| file.is_file()).map(|file| file.len()).sum()
 }
 
 /// Returns the free space on the disk of a directory, in bytes. An unavailable volume counts as full, so that

@@ -4,15 +4,16 @@
 //! ([`directory::commit_rebuild`]). Until then the damaged files stay where they are, and every start and
 //! recheck tries them again.
 
-use std::ops::{Bound, Range};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::{DiskOptions, DiskRows, directory, failed, free_bytes};
+use super::{DiskOptions, DiskRows, directory, directory_bytes, failed, free_bytes};
 use crate::error::{FailureKind, RowStoreError};
-use crate::row_store::{Change, Replacement, RowIter, RowSnapshot, RowStore};
+use crate::row_store::unreadable::Unreadable;
+use crate::row_store::{Change, Replacement, RowSnapshot, RowStore};
 
 /// Opens the row store of a running node. If its files are too damaged for that, returns a row store that
 /// reports the damage and fails every read until its rows are replaced, or its files can be opened after all.
@@ -23,6 +24,7 @@ pub fn open_or_rebuild(directory: &Path, options: DiskOptions) -> Result<Arc<dyn
             directory: directory.to_owned(),
             options,
             error,
+            damaged_bytes: directory_bytes(directory),
             rebuilt: Arc::default(),
         })),
         Err(error) => Err(error),
@@ -34,6 +36,8 @@ struct UnopenedRows {
     directory: PathBuf,
     options: DiskOptions,
     error: RowStoreError,
+    /// The size of the files that could not be opened.
+    damaged_bytes: u64,
     rebuilt: Arc<OnceLock<DiskRows>>,
 }
 
@@ -82,11 +86,15 @@ impl RowStore for UnopenedRows {
     }
 
     fn size_bytes(&self) -> u64 {
-        self.rows().map_or(0, DiskRows::size_bytes)
+        self.rows().map_or(self.damaged_bytes, DiskRows::size_bytes)
     }
 
     fn garbage_bytes(&self) -> u64 {
         self.rows().map_or(0, DiskRows::garbage_bytes)
+    }
+
+    fn is_merging(&self) -> bool {
+        self.rows().is_ok_and(DiskRows::is_merging)
     }
 
     fn free_bytes(&self) -> Result<u64, RowStoreError> {
@@ -95,26 +103,6 @@ impl RowStore for UnopenedRows {
 
     fn is_full(&self) -> bool {
         self.rows().is_ok_and(DiskRows::is_full)
-    }
-}
-
-struct Unreadable(RowStoreError);
-
-impl RowSnapshot for Unreadable {
-    fn damage(&self) -> Option<&str> {
-        Some(&self.0.message)
-    }
-
-    fn get(&self, _: &[u8]) -> Result<Option<Bytes>, RowStoreError> {
-        Err(self.0.clone())
-    }
-
-    fn scan(&self, _: Bound<&[u8]>, _: Bound<&[u8]>) -> RowIter {
-        Box::new(std::iter::once(Err(self.0.clone())))
-    }
-
-    fn scan_back(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RowIter {
-        self.scan(start, end)
     }
 }
 

@@ -227,6 +227,11 @@ impl Tree {
         drop(unread);
     }
 
+    /// Returns whether replaced tables are still on the disk.
+    pub(super) fn has_obsolete_tables(&self) -> bool {
+        !self.lock().obsolete.is_empty()
+    }
+
     fn commit(
         &self,
         committed: &mut Committed,

@@ -24,7 +24,6 @@ pub(crate) fn small_config() -> StoreConfig {
     StoreConfig {
         overlay_bytes: 4 << 10,
         overlay_entries: 1000,
-        overlay_batches: 1000,
         history_revisions: 10,
         history_age_ms: 0,
         sweep_rows: 3,

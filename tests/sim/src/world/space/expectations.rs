@@ -60,6 +60,8 @@ struct Member {
     excused: Micros,
     /// The last time at which its volume did not suffice.
     too_small: Micros,
+    /// The last time at which status named the space that it lacks.
+    named: Micros,
     /// The size of the keys when the member was last given the space that status had named.
     enlarged_for: Option<u64>,
 }
@@ -137,6 +139,9 @@ impl Expectations {
     /// Checks all expectations. Call this once a second.
     pub(super) fn check(&mut self, world: &mut World, is_idle: bool) -> Result<(), Violation> {
         self.sizes.update(world);
+        let state = self.describe(world);
+        world.trace.line(world.now, format_args!("{state}"));
+
         for slot in 0..self.members.len() {
             self.check_member(world, slot)?;
         }
@@ -164,6 +169,11 @@ impl Expectations {
         }
         self.last_lag = now;
 
+        let missing_bytes = named_missing_bytes(world, slot);
+        if missing_bytes.is_some() {
+            member.named = now;
+        }
+
         if now < member.excused + CATCH_UP_TIME || (suffices && now < member.too_small + CATCH_UP_TIME) {
             return Ok(());
         }
@@ -171,16 +181,19 @@ impl Expectations {
             return Err(self
                 .violation(world, &format!("node {slot} does not catch up, although its volume suffices")));
         }
-        self.follow_advice(world, slot)
+
+        match missing_bytes {
+            Some(missing_bytes) => self.follow_advice(world, slot, missing_bytes),
+            // The keys have shrunk, so a snapshot may be on its way.
+            None if now < member.named + CATCH_UP_TIME => Ok(()),
+            None => {
+                Err(self.violation(world, &format!("status does not name the space that node {slot} lacks")))
+            }
+        }
     }
 
     /// Enlarges the volume of a member that does not catch up, by as much as status says.
-    fn follow_advice(&mut self, world: &mut World, slot: Slot) -> Result<(), Violation> {
-        let Some(missing_bytes) = named_missing_bytes(world, slot) else {
-            return Err(
-                self.violation(world, &format!("status does not name the space that node {slot} lacks"))
-            );
-        };
+    fn follow_advice(&mut self, world: &mut World, slot: Slot, missing_bytes: u64) -> Result<(), Violation> {
         if self.members[slot].enlarged_for.is_some_and(|key_bytes| key_bytes >= self.sizes.key_bytes) {
             return Err(
                 self.violation(world, &format!("the space that status named was not enough for node {slot}"))
@@ -214,7 +227,8 @@ impl Expectations {
         Ok(())
     }
 
-    fn check_history(&mut self, world: &mut World) -> Result<(), String> {
+    /// Records how much space the keys and the history are entitled to now.
+    pub(super) fn note_entitlement(&mut self, world: &World) {
         // History may go for the smallest running member that has a chance of holding the keys.
         let running = (0..self.members.len()).filter(|slot| world.nodes[*slot].process.is_some());
         let rooms = running.map(|slot| usable_bytes(world, slot).saturating_sub(self.headroom_bytes));
@@ -224,7 +238,10 @@ impl Expectations {
 
         self.entitlements.push_front(entitled_bytes.unwrap_or(0));
         self.entitlements.truncate(RECENT_CHECKS);
+    }
 
+    fn check_history(&mut self, world: &mut World) -> Result<(), String> {
+        self.note_entitlement(world);
         let compacted = world.oracle.compacted();
         if compacted <= self.compacted {
             return Ok(());
@@ -263,12 +280,17 @@ impl Expectations {
         usable_bytes(world, slot) >= volume_for(self.sizes.key_bytes, self.headroom_bytes)
     }
 
-    /// Adds the state of the volumes to a violation, in units.
+    /// Adds the state of the volumes to a violation.
     fn violation(&self, world: &World, what: &str) -> Violation {
+        Violation(format!("{what}. {}", self.describe(world)))
+    }
+
+    fn describe(&self, world: &World) -> String {
         let describe = |slot: Slot| {
             let node = &world.nodes[slot];
             format!(
-                "\n    node {slot}: {} usable, {} free, {} store, {} log, applied {:?}",
+                "\n    node {slot}{}: {} usable, {} free, {} store, {} log, applied {:?}",
+                if world.leader() == Some(slot) { " (leader)" } else { "" },
                 usable_bytes(world, slot) / UNIT,
                 node.volume.free_bytes() / UNIT,
                 node.volume.store_bytes() / UNIT,
@@ -276,13 +298,13 @@ impl Expectations {
                 node.process.as_ref().map(|process| process.writer.store().applied_index()),
             )
         };
-        Violation(format!(
-            "{what}. In units of {UNIT} bytes, keys take {}, history {}, and the headroom {}{}",
+        format!(
+            "In units of {UNIT} bytes, keys take {}, history {}, and the headroom {}{}",
             self.sizes.key_bytes / UNIT,
             self.sizes.history_bytes(world.oracle.compacted()) / UNIT,
             self.headroom_bytes / UNIT,
             (0..self.members.len()).map(describe).collect::<String>(),
-        ))
+        )
     }
 }
 

@@ -6,7 +6,7 @@ use super::Write;
 use std::collections::BTreeMap;
 
 /// An undo that attempts no batch for this time counts as abandoned, in ms.
-pub(super) const ABANDONED_MS: u64 = 15_000;
+const ABANDONED_MS: u64 = 15_000;
 
 /// The undos by principal. `None` stands for those that began under an earlier leader.
 #[derive(Debug, Default)]

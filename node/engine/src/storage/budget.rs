@@ -1,0 +1,117 @@
+//! The store's budget, which follows from the quota and the disks of the running members.
+//!
+//! The keys may fill the *capacity*, which is what a quorum can hold. Keys and history together are kept
+//! below the *target*, which leaves a margin on every disk that can hold the keys. So a small disk costs
+//! history, but never stops a quorum that has space.
+
+use crate::status::SpaceReport;
+use balsa_raft::NodeId;
+use balsa_raft::membership::Membership;
+use balsa_raft::quorum::{VoteResult, joint_vote};
+
+/// The largest margin. See [`margin_bytes`].
+const MARGIN_BYTES_MAX: u64 = 512 << 20;
+
+/// Returns the part of a disk's capacity that history leaves free, for garbage and merges.
+pub(super) fn margin_bytes(capacity_bytes: u64) -> u64 {
+    (capacity_bytes / 10).min(MARGIN_BYTES_MAX)
+}
+
+/// The disk of a running member.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MemberDisk {
+    pub(super) id: NodeId,
+    pub(super) report: SpaceReport,
+    /// Whether the member lacks entries, and so is in no quorum for now.
+    pub(super) is_behind: bool,
+}
+
+/// The limits of the store. The default value has none.
+#[derive(Debug, Default)]
+pub(super) struct Budget {
+    quota_bytes: Option<u64>,
+    disks: Vec<MemberDisk>,
+    /// The largest capacity that a quorum has.
+    quorum_capacity_bytes: Option<u64>,
+    /// The most that a quorum can write now.
+    quorum_room_bytes: Option<u64>,
+}
+
+impl Budget {
+    /// Creates the budget for the disks of the running members. A quota of 0 means that there is none.
+    pub(super) fn new(quota_bytes: u64, disks: Vec<MemberDisk>, membership: &Membership) -> Budget {
+        Budget {
+            quota_bytes: (quota_bytes > 0).then_some(quota_bytes),
+            quorum_capacity_bytes: of_quorum(&disks, membership, |report| report.capacity_bytes),
+            quorum_room_bytes: of_quorum(&disks, membership, |report| report.room_bytes),
+            disks,
+        }
+    }
+
+    /// Returns the size up to which the keys may grow.
+    pub(super) fn capacity_bytes(&self) -> u64 {
+        self.quota_bytes.into_iter().chain(self.quorum_capacity_bytes).min().unwrap_or(u64::MAX)
+    }
+
+    /// Returns the size beyond which history is dropped for the selected members, while the keys take
+    /// `key_bytes`.
+    pub(super) fn target_bytes(&self, key_bytes: u64, is_selected: impl Fn(NodeId) -> bool) -> u64 {
+        let target_of = |capacity_bytes: u64| {
+            // Keys that reach into the margin still leave some history, which watchers need.
+            let margin_bytes = margin_bytes(capacity_bytes);
+            (capacity_bytes - margin_bytes).max(key_bytes + margin_bytes / 2).min(capacity_bytes)
+        };
+
+        let capacities =
+            self.disks.iter().filter(|disk| is_selected(disk.id)).map(|disk| disk.report.capacity_bytes);
+        let targets = capacities.filter(|capacity_bytes| *capacity_bytes > key_bytes).map(target_of);
+        targets.fold(self.capacity_bytes(), u64::min)
+    }
+
+    /// Returns how much a quorum can write before garbage must have left its disks.
+    pub(super) fn room_bytes(&self) -> u64 {
+        self.quorum_room_bytes.unwrap_or(u64::MAX)
+    }
+
+    /// Returns whether files of this size exceed the quota by more than garbage may.
+    pub(super) fn overruns_quota(&self, store_bytes: u64) -> bool {
+        self.quota_bytes.is_some_and(|quota_bytes| store_bytes > quota_bytes.saturating_add(quota_bytes / 3))
+    }
+
+    /// Returns why keys of this size leave no space for writes, if they do not.
+    pub(super) fn full_reason(&self, key_bytes: u64) -> Option<String> {
+        if key_bytes < self.capacity_bytes() {
+            return None;
+        }
+        if let Some(quota) = self.quota_bytes.filter(|quota| key_bytes >= *quota) {
+            return Some(format!(
+                "the store uses {key_bytes} bytes without its history, the quota is {quota}: raise quota_bytes, or delete keys and compact the history"
+            ));
+        }
+
+        let full = self.disks.iter().filter(|disk| disk.report.capacity_bytes <= key_bytes);
+        let full: Vec<String> = full.map(|disk| disk.id.to_string()).collect();
+        Some(format!(
+            "the disks of {} are nearly full: free space on them, or delete keys and compact the history",
+            full.join(", ")
+        ))
+    }
+}
+
+/// Returns the largest size that a quorum of the members that keep up has. Without such a quorum, any running
+/// voter may be needed for one, so the smallest size counts.
+fn of_quorum(
+    disks: &[MemberDisk],
+    membership: &Membership,
+    size: impl Fn(&SpaceReport) -> u64,
+) -> Option<u64> {
+    let has_quorum = |bytes: &u64| {
+        let has_enough =
+            |id| disks.iter().any(|disk| disk.id == id && !disk.is_behind && size(&disk.report) >= *bytes);
+        joint_vote(membership, |id| Some(has_enough(id))) == VoteResult::Won
+    };
+
+    let voters = disks.iter().filter(|disk| membership.all_voters().any(|id| id == disk.id));
+    let sizes = voters.map(|disk| size(&disk.report));
+    sizes.clone().filter(has_quorum).max().or_else(|| sizes.min())
+}

@@ -1,0 +1,199 @@
+//! The disks of this node and its peers.
+//!
+//! A disk's *capacity* is the size of the store that leaves the headroom and the smallest log. Files that
+//! come and go, such as garbage, merges, snapshots and the rest of the log, do not change it. They may use
+//! the first quarter of the headroom, deletes the second, and the last half is left to flushes and merges.
+
+use super::budget::margin_bytes;
+use crate::EngineConfig;
+use crate::event::Space;
+use crate::status::SpaceReport;
+use balsa_log::SEGMENTS_MIN;
+use balsa_raft::NodeId;
+use balsa_store::HistorySize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The limit on how many other nodes' reports this node remembers. Beyond this limit, only reports from
+/// cluster members are added.
+const NON_MEMBERS_MAX: usize = 64;
+
+/// The number of measurement intervals until the leader has seen a write in a member's free space. Writes at
+/// the permitted rate must not stop that member's log within this time.
+const REPORT_LAG: u64 = 3;
+/// A small headroom lets writes into the last free space, but only so that it lasts for this many intervals.
+const SLOW_INTERVALS: u64 = 32;
+
+/// The latest measurements of this node's disk, and the other nodes' reports of theirs.
+#[derive(Debug)]
+pub(crate) struct Disks {
+    own_id: NodeId,
+    headroom_bytes: u64,
+    segment_bytes: u64,
+    overlay_bytes: u64,
+    /// The last two measurements, newest first. A file may be deleted between two parts of a measurement, and
+    /// a merge takes space for a moment, so one low figure does not count.
+    measured: [Option<Measured>; 2],
+    is_low: bool,
+    others: BTreeMap<NodeId, OtherDisk>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Measured {
+    space: Space,
+    /// The space for the store and the headroom.
+    usable_bytes: u64,
+    /// The part of the free space that the next flushes take.
+    unflushed_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct OtherDisk {
+    is_low: bool,
+    free_bytes: Option<u64>,
+    /// Builds before 0.7.0 send no report.
+    report: Option<SpaceReport>,
+}
+
+impl Disks {
+    /// Returns the free space that a growing store, an incoming snapshot and a growing log must leave.
+    pub(crate) fn growth_floor_bytes(headroom_bytes: u64) -> u64 {
+        headroom_bytes / 4 * 3
+    }
+
+    /// Returns the free space at which the log accepts no more entries.
+    pub(crate) fn log_floor_bytes(headroom_bytes: u64) -> u64 {
+        headroom_bytes / 2
+    }
+
+    /// Creates the state before any measurement.
+    pub(crate) fn new(config: &EngineConfig) -> Disks {
+        Disks {
+            own_id: config.id,
+            headroom_bytes: config.disk_headroom_bytes,
+            segment_bytes: config.log_segment_bytes,
+            overlay_bytes: config.overlay_bytes,
+            measured: [None; 2],
+            is_low: false,
+            others: BTreeMap::new(),
+        }
+    }
+
+    /// Returns whether a node's disk is known to be nearly full.
+    pub(crate) fn is_low(&self, id: NodeId) -> bool {
+        if id == self.own_id { self.is_low } else { self.others.get(&id).is_some_and(|disk| disk.is_low) }
+    }
+
+    /// Returns the last known free space on a node's disk.
+    pub(crate) fn free_bytes(&self, id: NodeId) -> Option<u64> {
+        if id == self.own_id { Some(self.own_space()?.free_bytes) } else { self.others.get(&id)?.free_bytes }
+    }
+
+    /// Returns the latest measurement of this node's disk.
+    pub(crate) fn own_space(&self) -> Option<Space> {
+        self.measured[0].map(|measured| measured.space)
+    }
+
+    /// Returns whether this node's log has no space for entries.
+    pub(crate) fn is_log_full(&self) -> bool {
+        let free_bytes = self.measurements().map(|measured| measured.space.free_bytes).max();
+        free_bytes.is_some_and(|free_bytes| free_bytes <= Disks::log_floor_bytes(self.headroom_bytes))
+    }
+
+    /// Returns whether a lack of space may be what stalls this node's log, which also waits for a new segment
+    /// and for a flush.
+    pub(crate) fn may_stall_log(&self) -> bool {
+        let needed_bytes = self.headroom_bytes.saturating_add(self.segment_bytes);
+        self.is_low || self.own_space().is_some_and(|space| space.free_bytes < needed_bytes)
+    }
+
+    /// Returns the capacity of this node's disk. A store that cannot merge its files has none left.
+    pub(crate) fn own_capacity_bytes(&self) -> u64 {
+        if self.own_space().is_some_and(|space| space.is_store_full) {
+            return 0;
+        }
+        self.own_usable_bytes().saturating_sub(self.headroom_bytes)
+    }
+
+    /// Forgets the reports of all nodes that are not in the set `known`.
+    pub(crate) fn keep(&mut self, known: &BTreeSet<NodeId>) {
+        self.others.retain(|id, _| known.contains(id));
+    }
+
+    /// Returns the space for this node's store and headroom, which is unlimited before the first measurement.
+    pub(super) fn own_usable_bytes(&self) -> u64 {
+        self.measurements().map(|measured| measured.usable_bytes).max().unwrap_or(u64::MAX)
+    }
+
+    /// Returns how much may be written to this node until its next measurement.
+    pub(super) fn own_room_bytes(&self) -> u64 {
+        let left_bytes =
+            |measured: Measured| measured.space.free_bytes.saturating_sub(measured.unflushed_bytes);
+        self.room_within(self.measured[0].map_or(u64::MAX, left_bytes))
+    }
+
+    /// Records a measurement of this node's disk. `store` is `None` while the store is damaged.
+    pub(super) fn measure(&mut self, space: Space, store: Option<&HistorySize>) {
+        let data_bytes = store.map_or(0, HistorySize::data_bytes);
+        let unflushed_bytes = store.map_or(0, |store| store.unflushed_bytes);
+
+        // A damaged store releases no entries, because its repair may have to replay them.
+        let pinned_bytes =
+            if store.is_none() { space.log_bytes.saturating_sub(self.segment_bytes) } else { 0 };
+        let total_bytes =
+            space.free_bytes.saturating_add(space.store_directory_bytes + space.log_directory_bytes);
+        let usable_bytes = total_bytes.saturating_sub(SEGMENTS_MIN * self.segment_bytes + pinned_bytes);
+        self.measured = [Some(Measured { space, usable_bytes, unflushed_bytes }), self.measured[0]];
+
+        // A low disk needs some of its margin back (hysteresis), so that its state does not follow each write.
+        let capacity_bytes = self.own_capacity_bytes();
+        let hysteresis_bytes = if self.is_low { margin_bytes(capacity_bytes) / 2 } else { 0 };
+        self.is_low = data_bytes + hysteresis_bytes >= capacity_bytes || self.is_log_full();
+    }
+
+    /// Records another node's report, in which 0 free bytes mean "not measured".
+    pub(super) fn note_other(
+        &mut self,
+        id: NodeId,
+        is_member: bool,
+        is_low: bool,
+        free_bytes: u64,
+        report: Option<SpaceReport>,
+    ) {
+        if is_member || self.others.len() < NON_MEMBERS_MAX || self.others.contains_key(&id) {
+            let free_bytes = (free_bytes > 0).then_some(free_bytes);
+            self.others.insert(id, OtherDisk { is_low, free_bytes, report });
+        }
+    }
+
+    /// Returns another node's report. The store of an older build is presumed to be like that in `own`.
+    pub(super) fn report_of(&self, id: NodeId, own: SpaceReport) -> Option<SpaceReport> {
+        let other = self.others.get(&id)?;
+        other.report.or_else(|| {
+            // The oldest builds report only whether their disk is low.
+            let free_bytes = other.free_bytes.unwrap_or(if other.is_low { 0 } else { u64::MAX });
+            Some(SpaceReport {
+                capacity_bytes: free_bytes
+                    .saturating_add(own.store_bytes)
+                    .saturating_sub(self.headroom_bytes),
+                room_bytes: self.room_within(free_bytes),
+                shortfall: None,
+                has_discarded_store: false,
+                ..own
+            })
+        })
+    }
+
+    fn room_within(&self, free_bytes: u64) -> u64 {
+        let above = |floor_bytes| free_bytes.saturating_sub(floor_bytes);
+        let log_floor_bytes = Disks::log_floor_bytes(self.headroom_bytes);
+
+        // Fast writes make the log take another segment, after which a full overlay must still fit.
+        let fast_bytes = above(log_floor_bytes.max(2 * self.segment_bytes + self.overlay_bytes)) / REPORT_LAG;
+        let slow_bytes = above(log_floor_bytes) / SLOW_INTERVALS;
+        fast_bytes.max(slow_bytes).min(above(Disks::growth_floor_bytes(self.headroom_bytes)))
+    }
+
+    fn measurements(&self) -> impl Iterator<Item = &Measured> {
+        self.measured.iter().flatten()
+    }
+}

@@ -1,0 +1,139 @@
+//! Throttling while compacted space has not returned yet, or an undo holds it. Each principal gets a small
+//! allowance, so only heavy writers wait.
+
+use super::Write;
+use crate::Engine;
+use crate::event::Tickets;
+use std::collections::BTreeMap;
+
+/// A principal's allowance is the store's target, or on a short disk half of the headroom, divided by this
+/// number.
+const ALLOWANCE_DIVISOR: u64 = 64;
+/// A principal that has stayed within its allowance gets another one after this time, in ms.
+const REFILL_MS: u64 = 5_000;
+/// All principals together get this many allowances, and as many again for small writes.
+const ALLOWANCES: u64 = 8;
+/// A write is small up to an allowance divided by this number.
+const SMALL_DIVISOR: u64 = 16;
+/// The longest time that a heavy writer waits for an undo, in ms.
+const HEAVY_WAIT_MS: u64 = 60_000;
+
+impl<T: Tickets> Engine<T> {
+    /// As leader, returns `false` if a write that needs space must wait.
+    pub(super) fn passes_throttle(&mut self, write: &Write, is_undo: bool) -> bool {
+        // Unless the files are too large, writers wait only to leave space for undos.
+        let is_overrun = self.is_overrun();
+        if is_undo && !is_overrun {
+            return true;
+        }
+
+        if self.storage.throttle.is_none() && (is_overrun || self.crowds_an_undo()) {
+            let disk_bytes =
+                if self.is_out_of_room() { self.config.disk_headroom_bytes / 2 } else { u64::MAX };
+            self.storage.throttle = Some(Throttle::new(self.target_bytes().min(disk_bytes)));
+        }
+        self.storage.throttle.as_mut().is_none_or(|throttle| throttle.admits(self.now_ms, write))
+    }
+
+    /// Ends the shortage if it is over. Call this after each measurement.
+    pub(super) fn review_throttle(&mut self) {
+        let storage = &mut self.storage;
+        storage.admitted_bytes = 0;
+        storage.undos.expire(self.now_ms);
+        if storage.throttle.as_ref().is_some_and(|throttle| throttle.has_lasted_too_long(self.now_ms)) {
+            storage.undos.stop_sparing();
+        }
+
+        if self.storage.full_reason.is_some() || !(self.is_overrun() || self.crowds_an_undo()) {
+            self.storage.throttle = None;
+        }
+    }
+
+    /// Returns whether the store's files, with their garbage, have outgrown the disks or the quota.
+    fn is_overrun(&self) -> bool {
+        let store_bytes = self.disks.own_space().map_or(0, |space| space.store_bytes);
+        self.is_out_of_room() || self.storage.budget.overruns_quota(store_bytes)
+    }
+
+    fn is_out_of_room(&self) -> bool {
+        // A snapshot keeps its sender's files and log from shrinking, and only that sender can finish it.
+        let own_bytes = if self.snapshots_out.is_empty() { u64::MAX } else { self.disks.own_room_bytes() };
+        self.storage.admitted_bytes >= self.storage.budget.room_bytes().min(own_bytes)
+    }
+
+    /// Returns whether a running undo needs the rest of the store. The history that it holds cannot be
+    /// dropped, so heavy writers leave it a third.
+    fn crowds_an_undo(&self) -> bool {
+        let undos = &self.storage.undos;
+        let Some(held) = undos.oldest_revision() else { return false };
+        let pinned_bytes =
+            self.storage.data_bytes - self.hints.history.reclaimable_bytes(held.saturating_sub(1));
+
+        // An undo that began under an earlier leader has probably finished.
+        let target_bytes = self.target_bytes();
+        pinned_bytes >= if undos.is_any_confirmed() { target_bytes / 3 * 2 } else { target_bytes }
+    }
+}
+
+/// The writes of one shortage.
+#[derive(Debug)]
+pub(super) struct Throttle {
+    allowance_bytes: u64,
+    written_bytes: u64,
+    writers: BTreeMap<String, Writer>,
+    first_rejection_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Writer {
+    since_ms: u64,
+    bytes: u64,
+    /// Whether it has exceeded its allowance, and so waits until the shortage ends.
+    is_heavy: bool,
+}
+
+impl Throttle {
+    fn new(limit_bytes: u64) -> Throttle {
+        Throttle {
+            allowance_bytes: limit_bytes / ALLOWANCE_DIVISOR,
+            written_bytes: 0,
+            writers: BTreeMap::new(),
+            first_rejection_ms: None,
+        }
+    }
+
+    /// Charges a write to its principal's allowance, or returns `false` if it must wait.
+    fn admits(&mut self, now_ms: u64, write: &Write) -> bool {
+        let is_small = write.bytes <= self.allowance_bytes / SMALL_DIVISOR;
+        let shared_bytes = self.allowance_bytes * if is_small { 2 * ALLOWANCES } else { ALLOWANCES };
+        let fits_shared = self.written_bytes + write.bytes <= shared_bytes;
+
+        // A first write may exceed the allowance, because one large value makes no heavy writer.
+        let newcomer = Writer { since_ms: now_ms, bytes: 0, is_heavy: false };
+        let writer = self.writers.entry(write.principal.clone()).or_insert(newcomer);
+        let own_bytes = self.allowance_bytes * (1 + (now_ms - writer.since_ms) / REFILL_MS);
+        writer.is_heavy |= writer.bytes > 0 && writer.bytes + write.bytes > own_bytes;
+
+        if writer.is_heavy || !fits_shared {
+            self.first_rejection_ms.get_or_insert(now_ms);
+            return false;
+        }
+        writer.bytes += write.bytes;
+        self.written_bytes += write.bytes;
+        true
+    }
+
+    /// Returns whether the shortage must end at any cost: light writers will soon have to wait too, or a
+    /// heavy one has waited for long.
+    pub(super) fn is_overdue(&self, now_ms: u64) -> bool {
+        self.written_bytes > self.allowance_bytes * ALLOWANCES / 2 || self.has_lasted_too_long(now_ms)
+    }
+
+    fn has_lasted_too_long(&self, now_ms: u64) -> bool {
+        self.first_rejection_ms.is_some_and(|since_ms| now_ms >= since_ms + HEAVY_WAIT_MS)
+    }
+
+    pub(super) fn heavy_writers(&self) -> impl Iterator<Item = &str> {
+        self.writers.iter().filter(|(_, writer)| writer.is_heavy).map(|(principal, _)| principal.as_str())
+    }
+}

@@ -1,0 +1,90 @@
+//! When the leader drops history, and how much of it.
+
+use super::*;
+use balsa_store::command::Provenance;
+
+/// With its margin of a tenth, this disk holds the keys and 4,000 bytes of history.
+const SMALL: u64 = 10_000;
+
+/// Returns the revision of the compaction that the leader has proposed but not committed.
+fn proposed_compaction(node: &Node) -> Option<u64> {
+    let raft = node.engine.raft();
+    raft.entries_from(raft.commit_index().next(), usize::MAX).iter().find_map(|entry| match command::decode(
+        &entry.data,
+    )
+    .ok()?
+    .1
+    .operation?
+    {
+        Operation::Compact(compact) => Some(compact.revision),
+        _ => None,
+    })
+}
+
+/// Returns a leader with 10,000 bytes of history, and one follower with a disk of the given capacity.
+fn leading_with_follower(capacity_bytes: u64) -> Node {
+    let mut node = leading(with_headroom());
+    stores(&mut node, KEYS, 10_000);
+    reports(&mut node, 2, LARGE);
+    reports(&mut node, 3, capacity_bytes);
+    node
+}
+
+#[test]
+fn a_write_drops_just_the_history_that_the_smallest_disk_cannot_hold() {
+    let mut node = leading_with_follower(SMALL);
+    measures(&mut node, LARGE);
+    assert_eq!(writes(&mut node, &delete()), None);
+    assert_eq!(proposed_compaction(&node), None, "nothing needs the space");
+
+    assert_eq!(writes(&mut node, &put()), None);
+    assert_eq!(proposed_compaction(&node), Some(60));
+}
+
+#[test]
+fn no_history_goes_for_a_member_that_is_down_or_cannot_hold_the_keys() {
+    let mut too_small = leading_with_follower(KEYS);
+    let mut down = leading_with_follower(SMALL);
+    down.give(Event::Disconnected(OTHER));
+
+    for node in [&mut too_small, &mut down] {
+        measures(node, LARGE);
+        assert_eq!((writes(node, &put()), proposed_compaction(node)), (None, None));
+    }
+}
+
+#[test]
+fn history_goes_for_a_member_that_waits_for_a_snapshot_even_without_writes() {
+    let mut node = leading_with_follower(SMALL);
+    let state = StateReport { space: Some(sizes(SMALL)), ..StateReport::default() };
+    let report = SelfReport { repair_index: Some(Index(1)), ..SelfReport::default() };
+    introduces(&mut node, 3, false, Some(state), report);
+
+    measures(&mut node, LARGE);
+    assert_eq!(proposed_compaction(&node), Some(60));
+}
+
+#[test]
+fn a_full_store_drops_only_history_of_unknown_size() {
+    for (is_complete, compaction) in [(true, None), (false, Some(100))] {
+        let mut node = leading(EngineConfig { quota_bytes: KEYS, ..with_headroom() });
+        let periods =
+            [Period { last_revision: 100, reclaimable_bytes: 50, is_complete, ..Period::default() }].into();
+        has_history(
+            &mut node,
+            HistorySize { revision: 100, periods, key_bytes: KEYS, ..HistorySize::default() },
+        );
+
+        assert!(full_reason(&mut node, &put()).is_some());
+        assert_eq!(proposed_compaction(&node), compaction);
+    }
+}
+
+#[test]
+fn a_running_undo_keeps_the_history_that_it_needs() {
+    let mut node = leading_with_follower(SMALL);
+    let provenance = Some(Provenance { reverts: Some(21), ..Provenance::default() });
+
+    assert_eq!(writes(&mut node, &Command { provenance, ..put() }), None);
+    assert_eq!(proposed_compaction(&node), Some(20));
+}

@@ -1,0 +1,77 @@
+//! The parts of the findings that depend on the sizes of the disks and the store.
+
+use balsa_engine::status::{MemberStatus, Shortfall, Status};
+use balsa_store::HistorySize;
+use balsa_wire::cluster::ClusterAnswer;
+use balsa_wire::verdict::{self, DISK_FILLING, Finding, Place, Step};
+
+/// Names the space that a member lacks, and says how to free the history wherever it takes most of the store.
+pub fn add_findings(status: &Status, cluster: &ClusterAnswer, place: &Place, findings: &mut Vec<Finding>) {
+    for member in status.members.iter().filter(|member| member.impairment.is_some()) {
+        // The findings about a member's faults are the ones that name only that member.
+        let is_about_fault =
+            |finding: &&mut Finding| finding.slots == [member.slot] && finding.code != DISK_FILLING;
+        if let Some(finding) = findings.iter_mut().find(is_about_fault) {
+            explain_fault(member, cluster, place, finding);
+        }
+    }
+
+    let Some(space) = &status.space else { return };
+    let Some(step) = step_to_compact(&space.history) else { return };
+    let mut about_disks = findings.iter_mut().filter(|finding| finding.code == DISK_FILLING).peekable();
+    if about_disks.peek().is_some() {
+        return about_disks.for_each(|finding| finding.steps.insert(0, step.clone()));
+    }
+
+    let own = status.members.iter().find(|member| Some(member.id) == status.node);
+    let disk_bytes = own.and_then(|own| own.space).map_or(u64::MAX, |own| own.capacity_bytes);
+    if space.history.reclaimable_bytes(u64::MAX) > disk_bytes / 2 {
+        let sentence =
+            "The history takes most of the disk. Its oldest part is dropped when writes need the space.";
+        findings.push(Finding::note(DISK_FILLING, sentence.to_owned(), vec![step]));
+    }
+}
+
+/// Replaces the description of a member's fault if its cause is a lack of space.
+fn explain_fault(member: &MemberStatus, cluster: &ClusterAnswer, place: &Place, finding: &mut Finding) {
+    let Some(space) = member.space else { return };
+    let slot = member.slot;
+
+    if let Some(Shortfall { missing_bytes, is_too_small }) = space.shortfall {
+        let missing = format!("{missing_bytes} more bytes ({} MiB)", missing_bytes.div_ceil(1 << 20));
+        finding.sentence = if is_too_small || space.store_bytes == 0 {
+            format!(
+                "Slot {slot} has too little disk space for the data: its volume needs {missing}. It catches up \
+                 automatically once there is space."
+            )
+        } else {
+            format!(
+                "Slot {slot} has no space for a snapshot beside its outdated store: its volume needs {missing}. It \
+                 deletes that store by itself once a majority of the voters is up to date without it."
+            )
+        };
+        let described = Vec::from_iter(cluster.members.iter().filter(|described| described.slot == slot));
+        finding.steps = verdict::steps_to_enlarge(&described, place);
+    } else if space.has_discarded_store {
+        finding.sentence = format!(
+            "Slot {slot} has deleted its outdated store to make room for a snapshot. It serves reads again once that \
+             has arrived."
+        );
+        finding.steps.clear();
+    }
+}
+
+/// Returns the step that frees the older half of the history, if the history takes most of the store.
+fn step_to_compact(history: &HistorySize) -> Option<Step> {
+    let history_bytes = history.reclaimable_bytes(u64::MAX);
+    let revision = history.revision_that_frees(history_bytes / 2, u64::MAX)?;
+
+    (history_bytes > history.data_bytes() / 2).then(|| Step {
+        text: format!(
+            "The history takes {} MiB. This frees {} MiB of it, but earlier changes can then no longer be undone:",
+            history_bytes.div_ceil(1 << 20),
+            history.reclaimable_bytes(revision).div_ceil(1 << 20),
+        ),
+        run: format!("balsa compact {revision}"),
+    })
+}
