@@ -27,7 +27,7 @@ pub fn add_findings(status: &Status, cluster: &ClusterAnswer, place: &Place, fin
     let disk_bytes = own.and_then(|own| own.space).map_or(u64::MAX, |own| own.capacity_bytes);
     if space.history.reclaimable_bytes(u64::MAX) > disk_bytes / 2 {
         let sentence =
-            "The history takes most of the disk. Its oldest part is dropped when writes need the space.";
+            "The history takes most of the store's disk space. Its oldest part is dropped when writes need the space.";
         findings.push(Finding::note(DISK_FILLING, sentence.to_owned(), vec![step]));
     }
 }

@@ -51,6 +51,10 @@ async fn scenario(cluster: &mut Cluster, work: &Path, keys: usize, writes: usize
     let lease = sh("balsa -o json lease grant 1h").await?;
     let lease = serde_json::from_str::<serde_json::Value>(&lease).context("parse the lease")?["lease"].take();
     sh(&format!("balsa put presence 1 --lease {lease} && balsa token new cleanup-job >job")).await?;
+    eventually("the declared roles", WAIT_TIMEOUT, async || {
+        Ok(sh("balsa role list").await?.contains("cleanup-job").then_some(()))
+    })
+    .await?;
     let hint =
         sh(&format!("BALSA_TOKEN_FILE=job balsa clear --yes 2>&1 && balsa lease revoke {lease}")).await?;
 
