@@ -24,6 +24,9 @@ pub struct SpaceReport {
     /// Whether the member has deleted its store, and waits for a snapshot.
     #[prost(bool, tag = "7")]
     pub has_discarded_store: bool,
+    /// The largest capacity of the last minute.
+    #[prost(uint64, tag = "8")]
+    pub recent_capacity_bytes: u64,
 }
 
 /// The space that a member lacks.

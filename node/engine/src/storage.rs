@@ -238,6 +238,7 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn own_space_report(&self) -> Option<SpaceReport> {
         Some(SpaceReport {
             capacity_bytes: self.disks.own_capacity_bytes(),
+            recent_capacity_bytes: self.disks.own_recent_capacity_bytes(),
             room_bytes: self.disks.own_room_bytes(),
             store_bytes: self.disks.own_space()?.store_bytes,
             key_bytes: self.hints.history.key_bytes,

@@ -251,7 +251,9 @@ async fn check_space(
 
     let needed_bytes = undo.planned_bytes.saturating_add(batch.stored_bytes);
     let excess_bytes = space.excess_after(needed_bytes);
-    let newest_droppable = newest_droppable(context, undo, excess_bytes > 0).await?;
+    let dropped_to = space.history.revision_that_frees(excess_bytes, u64::MAX);
+    let dropped_bytes = dropped_to.map_or(0, |revision| space.history.reclaimable_bytes(revision));
+    let newest_droppable = newest_droppable(context, undo, excess_bytes.max(dropped_bytes)).await?;
 
     // The reserve is for the writers that take space between the dry run and the last batch.
     let StoreSpace { free_bytes, reserve_bytes, .. } = space.above(newest_droppable);
@@ -270,8 +272,9 @@ async fn check_space(
     if needed_bytes > free_bytes {
         let why = format!(
             "the undo needs more than the {free_bytes} bytes that the store can take without dropping the history that it \
-             restores from; raise quota_bytes or add disk space. Or export the old values, free the history with \
-             `balsa compact {}`, and import them",
+             restores from; raise quota_bytes or add disk space. Or save that history with `balsa backup history.backup`, \
+             and only then free it with `balsa compact {}`, which ends every undo. `balsa export --from history.backup` \
+             reads the old values",
             space.history.revision
         );
         return Err(WriteError::StorageFull { why }.into());
@@ -284,15 +287,20 @@ async fn check_space(
 async fn newest_droppable(
     context: &RequestContext,
     undo: &Arc<Undo>,
-    is_dropping: bool,
+    dropped_bytes: u64,
 ) -> Result<u64, Error> {
     let view = context.view();
-    if view.keeps_history_of(undo.span.bounds()) {
+    let first = undo.revisions.ranges().first().map_or(0, |first| *first.start());
+    let is_compacted = first <= view.compacted_revision();
+
+    // A prefix rule takes over the dropped history, but only within its size.
+    if view
+        .kept_history_room(undo.span.bounds())
+        .is_some_and(|room_bytes| is_compacted || dropped_bytes <= room_bytes)
+    {
         return Ok(u64::MAX);
     }
-
-    let first = undo.revisions.ranges().first().map_or(0, |first| *first.start());
-    if !is_dropping || first <= view.compacted_revision() {
+    if dropped_bytes == 0 || is_compacted {
         return Ok(first.saturating_sub(1));
     }
 

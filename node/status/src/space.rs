@@ -23,12 +23,19 @@ pub fn add_findings(status: &Status, cluster: &ClusterAnswer, place: &Place, fin
         return about_disks.for_each(|finding| finding.steps.insert(0, step.clone()));
     }
 
-    let own = status.members.iter().find(|member| Some(member.id) == status.node);
-    let disk_bytes = own.and_then(|own| own.space).map_or(u64::MAX, |own| own.capacity_bytes);
-    if space.history.reclaimable_bytes(u64::MAX) > disk_bytes / 2 {
-        let sentence =
-            "The history takes most of the store's disk space. Its oldest part is dropped when writes need the space.";
-        findings.push(Finding::note(DISK_FILLING, sentence.to_owned(), vec![step]));
+    // The smallest disk that can hold the keys limits the history of all members.
+    let capacities =
+        status.members.iter().filter_map(|member| Some((member.space?.capacity_bytes, member.slot)));
+    let smallest = capacities.filter(|(capacity_bytes, _)| *capacity_bytes > space.history.key_bytes).min();
+    if let Some((capacity_bytes, slot)) = smallest
+        && space.history.reclaimable_bytes(u64::MAX) > capacity_bytes / 2
+    {
+        let sentence = format!(
+            "The history takes most of the {} MiB that slot {slot}, the smallest member, has for the store. Its oldest \
+             part is dropped when writes need the space.",
+            capacity_bytes >> 20
+        );
+        findings.push(Finding::note(DISK_FILLING, sentence, vec![step]));
     }
 }
 

@@ -49,8 +49,17 @@ async fn deleted_values_make_room_for_later_writes() -> Outcome<()> {
 
 #[tokio::test]
 async fn small_undos_do_not_cost_the_history_of_the_other_keys() -> Outcome<()> {
+    undo_key_by_key("true").await
+}
+
+#[tokio::test]
+async fn a_kept_history_that_is_too_small_does_not_weaken_the_check() -> Outcome<()> {
+    undo_key_by_key("$balsa prefix put shop/ --keep-history 1MiB").await
+}
+
+async fn undo_key_by_key(setup: &str) -> Outcome<()> {
     let store = small_store(14).await?;
-    store.sh("$balsa import shop/ good.env", "").await?;
+    store.sh(&format!("{setup}; $balsa import shop/ good.env"), "").await?;
     let good = store.revision().await?.to_string();
     store.sh("$balsa import shop/ bad.env", "").await?;
 
@@ -60,5 +69,14 @@ async fn small_undos_do_not_cost_the_history_of_the_other_keys() -> Outcome<()> 
 
     let script = "for key in $(seq 14); do $balsa get shop/k$key --at $1; done | grep -c good";
     assert_eq!(store.sh(script, &good).await?.0.trim(), "14");
+
+    // The advised commands lose nothing either.
+    let advised: Vec<&str> =
+        notes.split('`').filter_map(|part| part.strip_prefix("balsa ")).take(3).collect();
+    let [backup, compact, export] = advised[..] else { panic!("{notes}") };
+    let script = format!(
+        "$balsa {backup} >&2; $balsa {compact} >&2; $balsa {export} shop/ --at $1 --format items | grep -c good"
+    );
+    assert_eq!(store.sh(&script, &good).await?.0.trim(), "14");
     Ok(())
 }

@@ -62,9 +62,12 @@ impl Budget {
             (capacity_bytes - margin_bytes).max(key_bytes + margin_bytes / 2).min(capacity_bytes)
         };
 
+        // Another program may fill a disk for a moment. That costs history only if the quorum needs the disk.
+        let selected =
+            self.disks.iter().filter(|disk| is_selected(disk.id) && disk.report.capacity_bytes > key_bytes);
         let capacities =
-            self.disks.iter().filter(|disk| is_selected(disk.id)).map(|disk| disk.report.capacity_bytes);
-        let targets = capacities.filter(|capacity_bytes| *capacity_bytes > key_bytes).map(target_of);
+            selected.map(|disk| disk.report.recent_capacity_bytes).chain(self.quorum_capacity_bytes);
+        let targets = capacities.map(target_of);
         targets.fold(self.capacity_bytes(), u64::min)
     }
 

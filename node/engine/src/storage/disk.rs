@@ -11,7 +11,7 @@ use crate::status::SpaceReport;
 use balsa_log::SEGMENTS_MIN;
 use balsa_raft::NodeId;
 use balsa_store::HistorySize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The limit on how many other nodes' reports this node remembers. Beyond this limit, only reports from
 /// cluster members are added.
@@ -22,6 +22,8 @@ const NON_MEMBERS_MAX: usize = 64;
 const REPORT_LAG: u64 = 3;
 /// A small headroom lets writes into the last free space, but only so that it lasts for this many intervals.
 const SLOW_INTERVALS: u64 = 32;
+/// The number of measurements, about one a second, for which a lost capacity is remembered.
+const RECENT_MEASUREMENTS: usize = 60;
 
 /// The latest measurements of this node's disk, and the other nodes' reports of theirs.
 #[derive(Debug)]
@@ -33,6 +35,8 @@ pub(crate) struct Disks {
     /// The last two measurements, newest first. A file may be deleted between two parts of a measurement, and
     /// a merge takes space for a moment, so one low figure does not count.
     measured: [Option<Measured>; 2],
+    /// The usable space at the recent measurements, newest first.
+    recent_usable_bytes: VecDeque<u64>,
     is_low: bool,
     others: BTreeMap<NodeId, OtherDisk>,
 }
@@ -73,6 +77,7 @@ impl Disks {
             segment_bytes: config.log_segment_bytes,
             overlay_bytes: config.overlay_bytes,
             measured: [None; 2],
+            recent_usable_bytes: VecDeque::new(),
             is_low: false,
             others: BTreeMap::new(),
         }
@@ -124,6 +129,12 @@ impl Disks {
         self.measurements().map(|measured| measured.usable_bytes).max().unwrap_or(u64::MAX)
     }
 
+    /// Returns the largest capacity that this node's disk has recently had.
+    pub(super) fn own_recent_capacity_bytes(&self) -> u64 {
+        let usable_bytes = self.recent_usable_bytes.iter().copied().max().unwrap_or_default();
+        usable_bytes.saturating_sub(self.headroom_bytes).max(self.own_capacity_bytes())
+    }
+
     /// Returns how much may be written to this node until its next measurement.
     pub(super) fn own_room_bytes(&self) -> u64 {
         let left_bytes =
@@ -143,6 +154,12 @@ impl Disks {
             space.free_bytes.saturating_add(space.store_directory_bytes + space.log_directory_bytes);
         let usable_bytes = total_bytes.saturating_sub(SEGMENTS_MIN * self.segment_bytes + pinned_bytes);
         self.measured = [Some(Measured { space, usable_bytes, unflushed_bytes }), self.measured[0]];
+
+        // One high figure does not count here either.
+        let confirmed_bytes =
+            self.measurements().map(|measured| measured.usable_bytes).fold(u64::MAX, u64::min);
+        self.recent_usable_bytes.push_front(confirmed_bytes);
+        self.recent_usable_bytes.truncate(RECENT_MEASUREMENTS);
 
         // A low disk needs some of its margin back (hysteresis), so that its state does not follow each write.
         let capacity_bytes = self.own_capacity_bytes();
@@ -171,10 +188,11 @@ impl Disks {
         other.report.or_else(|| {
             // The oldest builds report only whether their disk is low.
             let free_bytes = other.free_bytes.unwrap_or(if other.is_low { 0 } else { u64::MAX });
+            let capacity_bytes =
+                free_bytes.saturating_add(own.store_bytes).saturating_sub(self.headroom_bytes);
             Some(SpaceReport {
-                capacity_bytes: free_bytes
-                    .saturating_add(own.store_bytes)
-                    .saturating_sub(self.headroom_bytes),
+                capacity_bytes,
+                recent_capacity_bytes: capacity_bytes,
                 room_bytes: self.room_within(free_bytes),
                 shortfall: None,
                 has_discarded_store: false,

@@ -87,9 +87,11 @@ impl View {
         View { state: Arc::new(state) }
     }
 
-    /// Returns whether one prefix keeps the history of all `keys`, so that a compaction leaves it readable.
-    pub fn keeps_history_of(&self, keys: KeyRange<'_>) -> bool {
-        self.keeping_all(keys).is_some()
+    /// If one rule keeps the history of all `keys`, returns how much more it takes before it discards any.
+    pub fn kept_history_room(&self, keys: KeyRange<'_>) -> Option<u64> {
+        let kept = self.keeping_all(keys)?;
+        let state = self.prefix_rules().all().values().find(|state| state.kept == Some(kept))?;
+        Some(state.rule.keep_history_bytes?.saturating_sub(self.kept_bytes(kept)))
     }
 
     fn keeping_all(&self, (start, end): KeyRange<'_>) -> Option<KeptHistory> {

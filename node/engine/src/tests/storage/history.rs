@@ -42,6 +42,22 @@ fn a_write_drops_just_the_history_that_the_smallest_disk_cannot_hold() {
 }
 
 #[test]
+fn a_disk_that_the_quorum_does_not_need_costs_history_only_after_a_minute() {
+    let mut node = leading_with_follower(LARGE);
+    for (seconds, compacts) in [(50, false), (12, true)] {
+        (0..seconds / 2).for_each(|_| measures(&mut node, SMALL));
+        writes(&mut node, &put());
+        assert_eq!(proposed_compaction(&node).is_some(), compacts);
+    }
+
+    let mut node = leading_with_follower(LARGE);
+    node.give(Event::Disconnected(OTHER));
+    measures(&mut node, SMALL);
+    writes(&mut node, &put());
+    assert!(proposed_compaction(&node).is_some(), "the quorum needs this disk");
+}
+
+#[test]
 fn no_history_goes_for_a_member_that_is_down_or_cannot_hold_the_keys() {
     let mut too_small = leading_with_follower(KEYS);
     let mut down = leading_with_follower(SMALL);

@@ -68,6 +68,7 @@ fn measures(node: &mut Node, capacity_bytes: u64) {
 fn sizes(capacity_bytes: u64) -> SpaceReport {
     SpaceReport {
         capacity_bytes,
+        recent_capacity_bytes: capacity_bytes,
         room_bytes: LARGE,
         store_bytes: KEYS,
         key_bytes: KEYS,

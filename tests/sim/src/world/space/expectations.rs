@@ -80,7 +80,7 @@ impl Sizes {
         for (_, changes) in world.oracle.changes().range(self.revision() + 1..) {
             let mut replaced_bytes = self.replaced_bytes.last().copied().unwrap_or(0);
             for (key, value) in changes {
-                let size = |value: &Bytes| KEY_OVERHEAD_BYTES + (key.len() + value.len()) as u64;
+                let size = |value: &Bytes| KEY_OVERHEAD_BYTES + (2 * key.len() + value.len()) as u64;
                 let bytes = value.as_ref().map_or(0, |value| size(&value.value));
                 let before_bytes = self.by_key.insert(key.clone(), bytes).unwrap_or(0);
                 self.key_bytes = self.key_bytes + bytes - before_bytes;
