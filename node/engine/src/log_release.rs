@@ -57,7 +57,13 @@ impl<T: Tickets> Engine<T> {
     /// Returns the size up to which the log may grow for members that are running, in bytes.
     pub(super) fn log_hold_bytes(&self) -> usize {
         let allowance_bytes = self.log_allowance_bytes().max(self.config.log_segment_bytes);
-        self.config.log_hold_bytes.min(usize::try_from(allowance_bytes).unwrap_or(usize::MAX))
+        let allowance_bytes = usize::try_from(allowance_bytes).unwrap_or(usize::MAX);
+
+        // A snapshot is wasted without the entries that follow it, so those may take any free space.
+        let spare_bytes = usize::try_from(self.disks.own_spare_log_bytes()).unwrap_or(usize::MAX);
+        let may_grow = spare_bytes > 0 && self.has_snapshot_receiver();
+        let for_snapshots_bytes = if may_grow { self.log_bytes().saturating_add(spare_bytes) } else { 0 };
+        self.config.log_hold_bytes.min(allowance_bytes.max(for_snapshots_bytes))
     }
 
     /// Returns the size at which the log's older half is released.

@@ -46,10 +46,11 @@ impl LogStage {
     /// Creates the log stage for an open log. Entries are appended only while more than half of
     /// the headroom is free. The rest is reserved for store flushes and for persisting Raft votes,
     /// although a vote still waits behind entries that were queued before it.
-    pub fn new(log: Log, archive: Archive, headroom_bytes: u64, overlay_bytes: u64) -> LogStage {
+    pub fn new(mut log: Log, archive: Archive, headroom_bytes: u64, overlay_bytes: u64) -> LogStage {
         // Only a flush lets the log shrink again, so both overlays must fit, however small the headroom is.
         let floor_bytes = Disks::log_floor_bytes(headroom_bytes);
         let keep_free_bytes = Disks::growth_floor_bytes(headroom_bytes).max(floor_bytes + 2 * overlay_bytes);
+        log.set_growth_floor(overlay_bytes);
 
         LogStage {
             log,

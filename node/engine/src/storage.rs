@@ -1,4 +1,4 @@
-//! Disk space: the leader keeps the store within what the members' volumes and the quota allow.
+//! Disk space: the leader keeps the store within the members' volumes and the quota.
 //!
 //! Each member [measures its disk](disk), and reports the *capacity* that it leaves for the store. The rule
 //! compares that with the store's logical size, which a compaction lowers at once:
@@ -236,15 +236,22 @@ impl<T: Tickets> Engine<T> {
 
     /// Returns the sizes that this node reports to its peers, once its disk has been measured.
     pub(super) fn own_space_report(&self) -> Option<SpaceReport> {
+        // A member without a store cannot wait for lost space to return.
+        let capacity_bytes = self.disks.own_capacity_bytes();
+        let has_discarded_store = self.storage.catch_up.has_discarded_store;
         Some(SpaceReport {
-            capacity_bytes: self.disks.own_capacity_bytes(),
-            recent_capacity_bytes: self.disks.own_recent_capacity_bytes(),
+            capacity_bytes,
+            recent_capacity_bytes: if has_discarded_store {
+                capacity_bytes
+            } else {
+                self.disks.own_recent_capacity_bytes()
+            },
             room_bytes: self.disks.own_room_bytes(),
             store_bytes: self.disks.own_space()?.store_bytes,
             key_bytes: self.hints.history.key_bytes,
             data_bytes: self.own_data_bytes(),
             shortfall: self.storage.catch_up.shortfall,
-            has_discarded_store: self.storage.catch_up.has_discarded_store,
+            has_discarded_store,
         })
     }
 

@@ -246,6 +246,12 @@ impl Log {
         self.writer.delete_spares()
     }
 
+    /// Makes a write fail with [`LogError::Full`] if it would add a file beyond
+    /// [`SEGMENTS_MIN`](crate::SEGMENTS_MIN), and leave less than `bytes` on the disk.
+    pub fn set_growth_floor(&mut self, bytes: u64) {
+        self.writer.growth_floor_bytes = bytes;
+    }
+
     /// Returns a handle with which another thread can create the next segment in advance, or `None` if that
     /// segment exists or has already been requested. A log that has [`SEGMENTS_MIN`](crate::SEGMENTS_MIN) files adds another in
     /// advance only if that leaves `keep_free_bytes` on the disk.

@@ -49,6 +49,8 @@ pub(crate) struct Writer {
     next: Option<NextSegment>,
     /// The sequence number below which segments may be damaged, and so must not be recycled.
     recyclable_from: u64,
+    /// The free space that a write must leave if it adds a file to a log that could cycle through its files.
+    pub(crate) growth_floor_bytes: u64,
     /// The error that made the log unusable. Once it is set, all writes are rejected.
     failure: Option<String>,
 }
@@ -84,6 +86,7 @@ impl Writer {
             next_batch,
             known_end,
             next: None,
+            growth_floor_bytes: 0,
             recyclable_from: 0,
             failure: None,
         }
@@ -323,6 +326,13 @@ impl Writer {
             // A record that does not fit starts the next segment, which may have to be created first.
             while needed_bytes as u64 > left_bytes {
                 if segments_used == self.segments.prepared.len() {
+                    if self.next.is_none()
+                        && self.growth_floor_bytes > 0
+                        && self.should_not_grow(self.growth_floor_bytes)?
+                    {
+                        let path = self.segments.dir.path.clone();
+                        return Err(LogError::Full { path, source: std::io::ErrorKind::StorageFull.into() });
+                    }
                     self.prepare(Purpose::Entries)?;
                 }
                 left_bytes =
@@ -349,6 +359,14 @@ impl Writer {
         self.add_prepared(made)
     }
 
+    /// Returns whether another file would leave less than `keep_free_bytes`, although the log can cycle through
+    /// the files that it has once it is released.
+    fn should_not_grow(&mut self, keep_free_bytes: u64) -> Result<bool, LogError> {
+        let has_enough_files = self.state.extents.len() > 1;
+        let needed_bytes = keep_free_bytes.saturating_add(self.segments.config.segment_bytes);
+        Ok(has_enough_files && !self.segments.can_recycle() && self.free_bytes()? < needed_bytes)
+    }
+
     /// Returns a handle for creating the next segment in the background, or `None` if that segment exists or
     /// has already been requested.
     pub(crate) fn next_segment(&mut self, keep_free_bytes: u64) -> Result<Option<NextSegment>, LogError> {
@@ -362,10 +380,7 @@ impl Writer {
             return Ok(None);
         }
 
-        // The log can cycle through the files that it has, provided that it is released in time.
-        let has_enough_files = self.state.extents.len() > 1;
-        let needed_bytes = keep_free_bytes.saturating_add(self.segments.config.segment_bytes);
-        if has_enough_files && !self.segments.can_recycle() && self.free_bytes()? < needed_bytes {
+        if self.should_not_grow(keep_free_bytes)? {
             return Ok(None);
         }
 

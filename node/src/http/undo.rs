@@ -136,6 +136,10 @@ async fn execute(
 }
 
 impl Undo {
+    fn first_revision(&self) -> u64 {
+        self.revisions.ranges().first().map_or(0, |first| *first.start())
+    }
+
     /// Validates a request.
     fn new(context: &RequestContext, request: RevertRequest) -> Result<Undo, HttpError> {
         let RevertRequest {
@@ -270,11 +274,12 @@ async fn check_space(
         return Err(WriteError::StorageFull { why }.into());
     }
     if needed_bytes > free_bytes {
+        let before = newest_droppable.min(undo.first_revision().saturating_sub(1));
         let why = format!(
             "the undo needs more than the {free_bytes} bytes that the store can take without dropping the history that it \
              restores from; raise quota_bytes or add disk space. Or save that history with `balsa backup history.backup`, \
-             and only then free it with `balsa compact {}`, which ends every undo. `balsa export --from history.backup` \
-             reads the old values",
+             and only then free it with `balsa compact {}`, which ends every undo. \
+             `balsa export PREFIX --from history.backup --at {before}` then reads the old values",
             space.history.revision
         );
         return Err(WriteError::StorageFull { why }.into());
@@ -290,7 +295,7 @@ async fn newest_droppable(
     dropped_bytes: u64,
 ) -> Result<u64, Error> {
     let view = context.view();
-    let first = undo.revisions.ranges().first().map_or(0, |first| *first.start());
+    let first = undo.first_revision();
     let is_compacted = first <= view.compacted_revision();
 
     // A prefix rule takes over the dropped history, but only within its size.

@@ -20,7 +20,12 @@ pub fn add_findings(status: &Status, cluster: &ClusterAnswer, place: &Place, fin
     let Some(step) = step_to_compact(&space.history) else { return };
     let mut about_disks = findings.iter_mut().filter(|finding| finding.code == DISK_FILLING).peekable();
     if about_disks.peek().is_some() {
-        return about_disks.for_each(|finding| finding.steps.insert(0, step.clone()));
+        // Steps go from the least to the most destructive, and deleting keys starts with `balsa du`.
+        for finding in about_disks {
+            let before_deletes = finding.steps.iter().position(|step| step.run.contains("balsa du"));
+            finding.steps.insert(before_deletes.unwrap_or(finding.steps.len()), step.clone());
+        }
+        return;
     }
 
     // The smallest disk that can hold the keys limits the history of all members.

@@ -74,9 +74,9 @@ async fn undo_key_by_key(setup: &str) -> Outcome<()> {
     let advised: Vec<&str> =
         notes.split('`').filter_map(|part| part.strip_prefix("balsa ")).take(3).collect();
     let [backup, compact, export] = advised[..] else { panic!("{notes}") };
-    let script = format!(
-        "$balsa {backup} >&2; $balsa {compact} >&2; $balsa {export} shop/ --at $1 --format items | grep -c good"
-    );
+    let export = export.replace("PREFIX", "shop/");
+    let script =
+        format!("$balsa {backup} >&2; $balsa {compact} >&2; $balsa {export} --format items | grep -c good");
     assert_eq!(store.sh(&script, &good).await?.0.trim(), "14");
     Ok(())
 }

@@ -71,9 +71,12 @@ impl Budget {
         targets.fold(self.capacity_bytes(), u64::min)
     }
 
-    /// Returns how much a quorum can write before garbage must have left its disks.
-    pub(super) fn room_bytes(&self) -> u64 {
-        self.quorum_room_bytes.unwrap_or(u64::MAX)
+    /// Returns how much can be written before garbage must have left the disks of a quorum, and those of the
+    /// lagging members that can hold `data_bytes`. Such a member would otherwise never catch up.
+    pub(super) fn room_bytes(&self, data_bytes: u64) -> u64 {
+        let lagging =
+            self.disks.iter().filter(|disk| disk.is_behind && disk.report.capacity_bytes >= data_bytes);
+        lagging.map(|disk| disk.report.room_bytes).chain(self.quorum_room_bytes).min().unwrap_or(u64::MAX)
     }
 
     /// Returns whether files of this size exceed the quota by more than garbage may.

@@ -104,6 +104,12 @@ impl Disks {
         free_bytes.is_some_and(|free_bytes| free_bytes <= Disks::log_floor_bytes(self.headroom_bytes))
     }
 
+    /// Returns by how much this node's log can grow before it is within a segment of being full.
+    pub(crate) fn own_spare_log_bytes(&self) -> u64 {
+        let reserved_bytes = Disks::log_floor_bytes(self.headroom_bytes) + self.segment_bytes;
+        self.own_space().map_or(u64::MAX, |space| space.free_bytes.saturating_sub(reserved_bytes))
+    }
+
     /// Returns whether a lack of space may be what stalls this node's log, which also waits for a new segment
     /// and for a flush.
     pub(crate) fn may_stall_log(&self) -> bool {

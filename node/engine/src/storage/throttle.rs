@@ -57,8 +57,15 @@ impl<T: Tickets> Engine<T> {
 
     fn is_out_of_room(&self) -> bool {
         // A snapshot keeps its sender's files and log from shrinking, and only that sender can finish it.
-        let own_bytes = if self.snapshots_out.is_empty() { u64::MAX } else { self.disks.own_room_bytes() };
-        self.storage.admitted_bytes >= self.storage.budget.room_bytes().min(own_bytes)
+        // Writers wait well before its log would have to be released.
+        let for_log_bytes =
+            self.disks.own_spare_log_bytes().saturating_sub(2 * self.config.log_segment_bytes);
+        let own_bytes = if self.snapshots_out.is_empty() {
+            u64::MAX
+        } else {
+            self.disks.own_room_bytes().min(for_log_bytes)
+        };
+        self.storage.admitted_bytes >= self.storage.budget.room_bytes(self.storage.data_bytes).min(own_bytes)
     }
 
     /// Returns whether a running undo needs the rest of the store. The history that it holds cannot be

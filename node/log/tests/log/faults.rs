@@ -387,3 +387,17 @@ fn a_segment_too_small_for_the_membership_is_rejected() {
     }
     assert_eq!(rejection(6656, 763), "", "to the last byte");
 }
+
+#[test]
+fn the_log_adds_no_file_that_would_leave_less_than_its_growth_floor() {
+    for (floor_bytes, files) in [(0, 5), (SEGMENT_BYTES, 4), (5 * SEGMENT_BYTES, 3)] {
+        let disk = SimDisk::new();
+        let (mut model, log, _) = run(&disk, &[Step::Append(4, 200), Step::Sync]);
+        let mut log = log.unwrap();
+        disk.set_capacity(Some(5 * SEGMENT_BYTES));
+        log.set_growth_floor(floor_bytes);
+
+        fill(&disk, &mut model, &mut log);
+        assert_eq!(disk.used_bytes() / SEGMENT_BYTES, files, "with a floor of {floor_bytes} bytes");
+    }
+}
