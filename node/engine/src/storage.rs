@@ -179,7 +179,10 @@ impl<T: Tickets> Engine<T> {
         let running = members.filter(|id| self.is_running(*id));
         let disks = running.filter_map(|id| {
             let report = self.space_report_of(id)?;
-            let needs_snapshot = report.has_discarded_store || self.snapshots_out.contains(id);
+
+            // A new leader sees a member's lag only after some seconds, so the member's own report counts too.
+            let lacks_space = report.has_discarded_store || report.shortfall.is_some();
+            let needs_snapshot = lacks_space || self.snapshots_out.contains(id);
             Some(budget::MemberDisk { id, report, is_behind: needs_snapshot || self.is_behind(id) })
         });
 
