@@ -32,6 +32,8 @@ pub(crate) type RequestFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 pub struct Client {
     transport: Arc<Transport>,
     timeout: Duration,
+    /// The only cluster that may apply this client's writes.
+    pinned_cluster: Option<Arc<str>>,
 }
 
 /// Builds a [`Client`].
@@ -158,7 +160,7 @@ impl Builder {
             (None, None) => set_variable("BALSA_EXPECTED_CLUSTER").map(ExpectedCluster::new),
         };
 
-        Ok(Client { transport: Arc::new(transport), timeout: self.timeout })
+        Ok(Client { transport: Arc::new(transport), timeout: self.timeout, pinned_cluster: None })
     }
 
     /// Returns the scheme that all endpoints share.
@@ -336,9 +338,15 @@ impl Client {
         request: &Request,
         timeout: Duration,
     ) -> Result<T, WriteError> {
-        let result = self.transport.call(request, timeout).await;
+        let pinned = self.pinned_cluster.clone().map(|id| Request { cluster: Some(id), ..request.clone() });
+        let result = self.transport.call(pinned.as_ref().unwrap_or(request), timeout).await;
         let response = result.map_err(|(outcome, cause)| WriteError::of(outcome, cause))?;
         parse(&response).map_err(WriteError::Applied)
+    }
+
+    /// Returns a clone whose writes fail with `wrong_cluster` in any cluster but the given one.
+    pub(crate) fn pinned_to(&self, cluster: Option<&str>) -> Client {
+        Client { pinned_cluster: cluster.map(Arc::from), ..self.clone() }
     }
 
     pub(crate) fn transport(&self) -> &Arc<Transport> {

@@ -65,6 +65,8 @@ pub(crate) struct Request {
     /// Whether the request bypasses the connection queue and is hedged, because a delay could cost a lease or
     /// a lock.
     pub(crate) is_urgent: bool,
+    /// The cluster that the request is meant for, instead of the one that the client expects by now.
+    pub(crate) cluster: Option<Arc<str>>,
 }
 
 /// The condition under which a request may be retried.
@@ -317,6 +319,12 @@ impl Transport {
         self.with_endpoints(|endpoints| endpoints.choose(Instant::now()).to_owned())
     }
 
+    /// Rereads the token file, and returns whether it has got another token after `since`.
+    pub(crate) fn has_new_token(&self, since: Instant) -> bool {
+        self.token.rejected();
+        self.token.has_changed(since)
+    }
+
     /// Returns whether a node rejected the token of an attempt, and the token file has another one by now.
     fn had_outdated_token(&self, attempt: &Attempt, began: Instant) -> bool {
         matches!(attempt, Attempt::Problem(problem) if problem.status == 401) && self.token.has_changed(began)
@@ -561,6 +569,7 @@ pub(crate) fn plain(method: Method, target: String, retry: Retry) -> Request {
         server_wait: Duration::ZERO,
         is_long_running: false,
         is_urgent: false,
+        cluster: None,
     }
 }
 

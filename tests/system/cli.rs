@@ -13,6 +13,7 @@ mod shell;
 mod space;
 mod supervisor;
 mod sync;
+mod synced_directory;
 mod undo;
 mod values;
 

@@ -157,7 +157,7 @@ impl LockRequest {
                     }
                 }
             }
-            _ => self.request(lease, self.wait).await?,
+            _ => self.request_across_rotations(lease).await?,
         };
 
         let (keep_alive, own_lease) = match keep_alive {
@@ -169,6 +169,24 @@ impl LockRequest {
             }
         };
         Ok(Lock::new(self.client, self.name, held.token, keep_alive, own_lease))
+    }
+
+    /// Waits for the lock with one request. The queue drops a request whose token has ended, so it is sent again
+    /// if the token was rotated.
+    async fn request_across_rotations(&self, lease: Option<u64>) -> Result<LockAnswer, WriteError> {
+        let end = BootInstant::now().after(self.wait);
+        let mut wait = self.wait;
+        loop {
+            let began = Instant::now();
+            let result = self.request(lease, wait).await;
+
+            let was_dropped =
+                result.as_ref().is_err_and(|error| error.cause().code() == Some(Code::LockLost));
+            if !was_dropped || !self.client.transport().has_new_token(began) {
+                return result;
+            }
+            wait = end.left();
+        }
     }
 
     /// Sends one lock request that stays in the lock's queue for `wait`, and waits at most

@@ -39,19 +39,22 @@ impl Transport {
         limit: Duration,
         send: impl Fn(Request) -> F,
     ) -> Result<T, Attempt> {
-        let Some(expected) = self.expected_cluster.as_ref().filter(|_| request.target != IDENTITY_PATH)
-        else {
+        let expected = self.expected_cluster.as_ref().filter(|_| request.target != IDENTITY_PATH);
+        let pinned = request.cluster.as_deref().map(str::to_owned);
+        let Some(id) = pinned.or_else(|| expected.map(ExpectedCluster::id)) else {
             return send(request.clone()).await;
         };
 
         // If the token is reserved for the expected cluster, the endpoint must first show its ID without it.
-        if let Some(proven) = expected.proven.as_ref().filter(|proven| !proven.lock().contains(endpoint)) {
+        if let Some(expected) = expected
+            && let Some(proven) = expected.proven.as_ref().filter(|proven| !proven.lock().contains(endpoint))
+        {
             Box::pin(self.prove(endpoint, expected, limit)).await?;
             proven.lock().insert(endpoint.to_owned());
         }
 
         let separator = if request.target.contains('?') { '&' } else { '?' };
-        let id = encode_segment(&expected.id());
+        let id = encode_segment(&id);
         let target = format!("{}{separator}{EXPECTED_CLUSTER_PARAMETER}={id}", request.target);
         match send(Request { target, ..request.clone() }).await {
             // An older node has rejected the parameter, and its response has passed `check_cluster`.

@@ -4,6 +4,7 @@ use super::supervisor::scenario;
 use super::values::Store;
 use balsa_harness::failure::Outcome;
 use balsa_harness::keys::KeyFiles;
+use std::time::Duration;
 
 #[tokio::test]
 async fn exec_becomes_the_command_with_the_keys_of_all_prefixes() -> Outcome<()> {
@@ -33,6 +34,8 @@ async fn exec_starts_nothing_without_a_usable_environment() -> Outcome<()> {
         ("for n in $(seq 8); do printf x%0100000d 0 | $balsa put e/x$n -; done", "e/", "together"),
         ("$balsa put f/x 1", "f", "slash"),
         ("true", "f/ ''", "empty"),
+        ("true", "f/ typo/ --require-all", "`typo/` has no keys"),
+        ("true", "f/ a/ --require-all", "`a/` has no key that can be used"),
     ] {
         let script = format!("{prepare}; ! $balsa exec {arguments} -- touch started && [ ! -e started ]");
         let (_, error) = store.sh(&script, "").await?;
@@ -185,5 +188,114 @@ async fn a_stubborn_service_under_both_commands_never_overlaps_its_replacement()
 async fn a_service_reads_its_terminal() -> Outcome<()> {
     let script = r#"{ echo typed; await '[ -s got ]'; } | on-terminal "$balsa register k v -- sh -c 'head -1 >got'" >&2; cat got"#;
     assert_eq!(scenario(script).await?.0, "typed\n");
+    Ok(())
+}
+
+/// Defines `server`, which records each SIGTERM, and then needs a moment to stop its worker.
+const SERVER: &str = r#"cat >server <<'END'
+#!/usr/bin/env python3
+import os, signal, subprocess, time
+asked = []
+signal.signal(signal.SIGTERM, lambda *_: asked.append(1))
+worker = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
+open("pid", "w").write(str(os.getpid()))
+while not asked:
+    time.sleep(0.02)
+time.sleep(float(os.environ.get("DRAIN", 0.3)))
+worker.stdin.close()
+print(len(asked), "finished" if worker.wait() == 0 else "killed")
+END
+    chmod +x server; $balsa put a/x 1 >&2"#;
+
+#[tokio::test]
+async fn a_server_gets_one_signal_and_stops_its_own_workers() -> Outcome<()> {
+    let script = r#"stop() { rm -f pid; setsid $balsa "$@" & await '[ -s pid ]'; kill $!; wait $! || true; }
+        for command in 'exec a/ --restart' 'register k v --drain 0s' 'lock l --kill-mode mixed'; do stop $command -- ./server; done
+
+        # Wrappers that die at once, that pass the signal on, and that wait without doing so.
+        for wrapper in './server; true' './server & trap "kill $!" TERM; wait; wait' 'trap : TERM; ./server; true'; do
+          stop exec a/ --restart -- sh -c "$wrapper"
+        done
+        DRAIN=3 stop exec a/ --restart -- sh -c './server & trap "kill $!" TERM; wait; wait'
+        stop exec a/ --restart --kill-after 8s -- sh -c './server & trap : TERM; wait; wait'
+        stop lock l -- ./server; stop exec a/ --restart --kill-mode group -- ./server"#;
+    let (printed, _) = scenario(&format!("{SERVER}\n{script}")).await?;
+    assert_eq!(printed, "1 finished\n".repeat(8) + &"1 killed\n".repeat(2));
+    Ok(())
+}
+
+#[tokio::test]
+async fn signals_that_a_service_survives_neither_stop_nor_deregister_it() -> Outcome<()> {
+    let script = r#"service='import os, signal
+for name in "QUIT", "HUP", "TTIN": signal.signal(signal.Signals["SIG" + name], lambda *_, name=name: print(name, flush=True))
+open("pid", "w").write("1")
+while True: signal.pause()'
+        nohup $balsa register k v --drain 10m --kill-after 0s -- python3 -c "$service" >got 2>notes &
+        await '[ -s pid ] && grep -q registered notes'
+        for signal in QUIT HUP TTIN; do kill -s $signal $!; await "grep -q $signal got"; done
+        $balsa get -r k; kill -9 $!"#;
+    assert_eq!(scenario(script).await?.0, "v\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_outage_does_not_hold_back_the_signal_to_stop() -> Outcome<()> {
+    let mut store = Store::start(&[]).await?;
+    let node = store.cluster.pids()[0].to_string();
+    let script = r#"$balsa register k v --drain 0s -- bash -c "trap 'echo stopped >&2; exit' TERM; while :; do sleep 0.05; done" 2>notes &
+        until grep -q registered notes; do sleep 0.02; done
+        kill -9 $1; kill $!; wait $!; grep -o 'stopped\|could not be deleted' notes"#;
+    assert_eq!(store.sh(script, &node).await?.0, "stopped\ncould not be deleted\n");
+    store.cluster.kill_all()
+}
+
+#[tokio::test]
+async fn a_command_that_a_change_breaks_returns_with_the_undo_and_keeps_its_cache() -> Outcome<()> {
+    let script = r#"exec 3>&1 >&2; $balsa put a/x good; $balsa put a/other 1
+        $balsa exec a/ --restart --splay 0s --cache cache -- bash -c "echo \${X-none} >&3; : \${X?}; $idle" 2>notes &
+        await '[ -s pid ]'; rm pid; $balsa delete a/x; await 'grep "waiting for the next change" notes'; grep good cache
+        $balsa undo a/x; await '[ -s pid ]'
+
+        # An exit without a failure ends `exec`, as any exit of the first run does.
+        kill $!; wait $! || true; rm pid
+        $balsa exec a/ --restart --splay 0s -- bash -c "[ \$X = good ] || exit 0; $idle" &
+        await '[ -s pid ]'; $balsa put a/x done; wait $!
+        $balsa exec a/ --restart --cache cache -- sh -c 'exit 7' || echo $? >&3; grep good cache"#;
+    assert_eq!(scenario(script).await?.0, "good\nnone\ngood\n7\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_enough_failed_checks_in_a_row_deregister() -> Outcome<()> {
+    // Each check records whether the key exists. The checks 3, 4, 6, 7 and all later ones fail.
+    let script = r#"echo 'n=$(wc -l <seen); $balsa get -r k --default absent >>seen; [ $n = 0 -o $n = 1 -o $n = 4 ]' >check; touch seen
+        $balsa register k v --check 'sh check' --check-interval 1s --check-failures 3 -- sleep 100 2>notes &
+        await '[ $(wc -l <seen) -ge 9 ]'; kill -9 $!; sed -n 3,9p seen | xargs"#;
+    assert_eq!(scenario(script).await?.0, "v v v v v v absent\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_registration_leaves_the_leases_of_a_recreated_cluster_alone() -> Outcome<()> {
+    let mut store = Store::start(&[]).await?;
+    let script = r#"for n in $(seq 20); do $balsa put filler $n; done >&2
+        $balsa register k v --ttl 10m --drain 0s -- sleep 100 >/dev/null 2>notes & echo $! >pid
+        until grep -q registered notes; do sleep 0.02; done
+        kill -STOP $!; $balsa -o json get k | grep -Eo '"lease": *[0-9]+' | tr -dc 0-9"#;
+    let (lease, _) = store.sh(script, "").await?;
+
+    store.cluster.kill(0)?;
+    std::fs::remove_dir_all(&store.cluster.process(0).spec().data).unwrap();
+    store.cluster.restart(0)?;
+    store.cluster.wait_until_ready(0).await?;
+
+    // The stranger holds every lease ID that the new cluster can give out, up to that of the registration.
+    let mut granted = 0;
+    while granted < lease.parse().unwrap() {
+        granted = store.client.grant_lease(Duration::from_secs(600)).await.unwrap().lease;
+    }
+    let script = r#"$balsa put stranger kept --lease $1 >&2; kill $(cat pid); kill -CONT $(cat pid)
+        while [ "$(ps -o stat= -p $(cat pid) | grep -cv Z)" = 1 ]; do sleep 0.02; done; $balsa get -r stranger"#;
+    assert_eq!(store.sh(script, &lease).await?.0, "kept\n");
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use super::values::Store;
 use balsa_harness::failure::Outcome;
+use balsa_harness::keys::KeyFiles;
 
 /// Runs a script in which `hold SCRIPT FLAG…` starts a service under the lock `l`, and `await COMMAND` waits
 /// until the command succeeds.
@@ -70,4 +71,20 @@ async fn a_service_under_two_locks_ends_with_the_outer_one() -> Outcome<()> {
         kill $holder; wait $holder || true
         started=$SECONDS; await gone; ((SECONDS - started < 4))"#;
     scenario(script).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_waiter_gets_the_lock_although_its_token_was_rotated() -> Outcome<()> {
+    let keys = KeyFiles::new()?;
+    let script = r#"$balsa role put jobs --allow =lock,read --member job >&2
+        $balsa token new job >token; old=$($balsa token list | awk '$2 == "job" { print $1 }')
+        $balsa lock l -- sh -c 'touch held; until [ -e go ]; do sleep 0.02; done' &
+        until [ -e held ]; do sleep 0.02; done
+
+        BALSA_TOKEN_FILE=token $balsa lock l --wait 2m -- echo granted &
+        until $balsa -o json locks | grep -Eq '"waiting": *1'; do sleep 0.02; done
+        $balsa token new job >new; mv new token; $balsa token delete $old >&2
+        touch go; wait $!"#;
+    assert_eq!(Store::with_key(&keys).await?.sh(script, "").await?.0, "granted\n");
+    Ok(())
 }

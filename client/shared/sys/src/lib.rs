@@ -107,6 +107,21 @@ pub fn start_session(command: &mut std::process::Command) {
     unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
 }
 
+/// Makes a child process start with these signals ignored.
+#[allow(unsafe_code, reason = "code between fork and exec has no safe wrapper")]
+pub fn ignore_signals(command: &mut std::process::Command, signals: Vec<Signal>) {
+    use std::os::unix::process::CommandExt as _;
+    let ignore = move || {
+        for signal in &signals {
+            // SAFETY: ignoring a signal runs no code.
+            unsafe { libc::signal(signal.as_raw(), libc::SIG_IGN) };
+        }
+        Ok(())
+    };
+    // SAFETY: the closure makes only system calls, and neither allocates nor locks.
+    unsafe { command.pre_exec(ignore) };
+}
+
 /// Returns whether standard input is a terminal that has another job in the foreground.
 #[allow(unsafe_code, reason = "the safe wrapper needs all of termios")]
 pub fn is_background_job() -> bool {

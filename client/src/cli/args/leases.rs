@@ -1,6 +1,7 @@
 //! Arguments of `balsa lease`, `balsa lock` and `balsa elect`.
 
 use super::duration::{duration, lock_wait};
+use super::service::KillMode;
 use clap::{Args as ClapArgs, Subcommand};
 use std::time::Duration;
 
@@ -40,6 +41,9 @@ pub struct HolderArgs {
     /// `forever`
     #[arg(long, default_value = "30s", value_parser = lock_wait, value_name = "TIME")]
     pub kill_after: Duration,
+    /// The processes that get a stop signal
+    #[arg(long, default_value = "group", value_name = "MODE")]
+    pub kill_mode: KillMode,
     /// Exit with this code instead of 1 if another client has the lock; 0 also prints nothing
     #[arg(long, value_name = "N")]
     pub busy_exit_code: Option<u8>,

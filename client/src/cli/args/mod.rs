@@ -29,7 +29,7 @@ pub(super) use load::{BenchArgs, FailoverArgs, LoadArgs};
 pub(super) use parse::WARNINGS;
 pub(super) use prefix_rules::PrefixCommand;
 pub(super) use reload::RELOAD_SIGNALS;
-pub(super) use service::{ExecArgs, RegisterArgs, ServiceArgs};
+pub(super) use service::{ExecArgs, KillMode, RegisterArgs, ServiceArgs};
 pub(super) use tree::{
     ApplyArgs, DiffArgs, ExportArgs, FileFormat, Hazard, HistoryArgs, ImportArgs, LsArgs, SourceArgs,
     SyncArgs, UndoArgs, WaitArgs,

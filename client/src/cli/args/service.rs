@@ -2,9 +2,10 @@
 
 use super::duration::{duration, lock_wait, wait};
 use super::prefix;
-use clap::Args as ClapArgs;
 use clap::builder::NonEmptyStringValueParser;
+use clap::{Args as ClapArgs, ValueEnum};
 use std::ffi::OsString;
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,6 +15,9 @@ pub struct ExecArgs {
     /// Folders whose keys become variables; later ones win
     #[arg(required = true, value_name = "PREFIX", value_parser = folder)]
     pub prefixes: Vec<String>,
+    /// Fail unless every prefix sets a variable, so that a mistyped or emptied overlay starts nothing
+    #[arg(long, conflicts_with = "allow_empty")]
+    pub require_all: bool,
     /// Save the keys in this private file, and start from it if the cluster does not respond within --timeout
     #[arg(long, value_name = "FILE")]
     pub cache: Option<PathBuf>,
@@ -55,6 +59,9 @@ pub struct RegisterArgs {
     /// Pause between checks, and the timeout of each
     #[arg(long, default_value = "5s", value_parser = duration, value_name = "TIME", requires = "check")]
     pub check_interval: Duration,
+    /// Number of checks in a row that must fail before the key is deleted
+    #[arg(long, default_value = "1", value_name = "N", requires = "check")]
+    pub check_failures: NonZeroU32,
     /// On SIGTERM or Ctrl-C, delete the key this long before the command gets the signal
     #[arg(long, default_value = "2s", value_parser = wait, value_name = "TIME")]
     pub drain: Duration,
@@ -69,12 +76,24 @@ pub struct ServiceArgs {
     /// Kill the command if it has not exited this long after it was asked to, or `forever`
     #[arg(long, default_value = "30s", value_parser = lock_wait, value_name = "TIME")]
     pub kill_after: Duration,
+    /// The processes that get a stop signal
+    #[arg(long, default_value = "mixed", value_name = "MODE")]
+    pub kill_mode: KillMode,
     /// Let the command inherit Balsa's token and context
     #[arg(long)]
     pub pass_credentials: bool,
     /// Command to run, with its arguments
     #[arg(last = true, required = true)]
     pub command: Vec<OsString>,
+}
+
+/// The processes that get a stop signal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum KillMode {
+    /// The command first, and then the processes that it leaves
+    Mixed,
+    /// The command and all its descendants at once
+    Group,
 }
 
 fn folder(text: &str) -> Result<String, String> {

@@ -270,7 +270,7 @@ pub struct SyncArgs {
     /// Update the file or directory even if there are no keys
     #[arg(long)]
     pub allow_empty: bool,
-    /// Replace the files that another prefix has written to the directory
+    /// Take over the directory of another prefix, even if that deletes files
     #[arg(long)]
     pub switch_prefix: bool,
     /// Wait until the keys have been unchanged for this long, but at most ten times as long

@@ -20,10 +20,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The shortest delay of a restart, so that a few writes in a row cause only one.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
+/// A command that fails within this time after its start is taken to have failed because of its keys.
+const PROBATION: Duration = Duration::from_secs(30);
 /// The interval at which a mirror is checked for an outage, or started again.
 const MIRROR_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -35,19 +37,39 @@ pub(super) async fn run(client: &Client, output: &Output, args: &ExecArgs) -> Re
 
     // Without handlers, a signal cannot get lost before the command takes over. Only PID 1 needs them.
     if !args.restart && !rustix::process::getpid().is_init() {
-        return Err(exec.replace_process(&exec.first_environment().await?));
+        return Err(replace_process(exec.command(&exec.first_environment().await?)));
     }
 
+    let cached = exec.cache.as_ref().and_then(|cache| Environment::new(cache.load().ok()?, args).ok());
     let mut signals = Signals::for_service()?;
     let environment = tokio::select! {
         environment = exec.first_environment() => environment?,
         signal = signals.stopped() => return Ok(by_signal(signal)),
     };
     if args.restart {
-        exec.supervise(environment, &mut signals).await
-    } else {
-        Err(exec.replace_process(&environment))
+        return exec.supervise(environment, cached, &mut signals).await;
     }
+
+    let mut command = exec.command(&environment);
+    signals.pass_ignored_to(&mut command);
+    Err(replace_process(command))
+}
+
+fn replace_process(mut command: Command) -> CliError {
+    let error = command.exec();
+    CliError::Usage(format!("cannot run {}: {error}", command.get_program().display()))
+}
+
+/// The end of one run of the command.
+enum RunEnd {
+    /// The keys have changed, so the command was stopped.
+    Changed(Environment),
+    /// The command has failed at once.
+    Failed {
+        why: String,
+        exit_code: u8,
+    },
+    Exit(u8),
 }
 
 struct Exec<'a> {
@@ -58,37 +80,94 @@ struct Exec<'a> {
 }
 
 impl Exec<'_> {
-    fn replace_process(&self, environment: &Environment) -> CliError {
-        let mut command = self.command(environment);
-        let error = command.exec();
-        CliError::Usage(format!("cannot run {}: {error}", command.get_program().display()))
-    }
-
-    /// Restarts the command after each change, until it exits by itself or by a signal.
-    async fn supervise(&self, mut environment: Environment, signals: &mut Signals) -> Result<u8, CliError> {
+    /// Restarts the command after each change, until it exits by itself or by a signal. If a change makes it
+    /// fail, it stays down until the next one.
+    async fn supervise(
+        &self,
+        mut environment: Environment,
+        cached: Option<Environment>,
+        signals: &mut Signals,
+    ) -> Result<u8, CliError> {
         let changed = Arc::new(Notify::new());
         let mut mirrors = JoinSet::new();
         for prefix in &self.args.prefixes {
             mirrors.spawn(notify_of_changes(self.client.clone(), prefix.clone(), Arc::clone(&changed)));
         }
 
+        // The earlier environments with the time for which each has run. Later ones have run for less.
+        let mut earlier = Vec::from_iter(cached.map(|cached| (cached, PROBATION)));
+        let mut is_restart = false;
         loop {
-            let mut service = Service::start(self.command(&environment), &self.args.service, signals)?;
-            match service.run_until(self.await_change(&mut environment, &changed)).await {
-                Interruption::Exited => return service.finish(self.output).await,
-                Interruption::Stop(signal) => service.process.forward(signal),
-                Interruption::Done(()) => {
-                    self.output.note("the keys have changed; restarting the command");
-                    service.process.terminate();
+            let started = Instant::now();
+            let end = self.run_command(&mut environment, is_restart, &changed, signals).await?;
+            let run_time = if is_restart { started.elapsed().min(PROBATION) } else { PROBATION };
+
+            match end {
+                RunEnd::Exit(exit_code) => return Ok(exit_code),
+                RunEnd::Changed(next) => {
+                    earlier.retain(|(_, time)| *time > run_time);
+                    earlier.push((std::mem::replace(&mut environment, next), run_time));
+                }
+                RunEnd::Failed { why, exit_code } => {
+                    // An environment that has run for less than this one may have been about to fail too.
+                    if let Some((working, _)) = earlier.iter().rfind(|(_, time)| *time >= run_time) {
+                        self.save(working);
+                    }
+                    if !is_restart {
+                        return Ok(exit_code);
+                    }
+                    self.output.note(&format!(
+                        "warning: after the change, {why}; waiting for the next change, such as an undo"
+                    ));
+
+                    environment = tokio::select! {
+                        next = self.await_change(&mut environment, &changed, false) => next,
+                        signal = signals.asked_to_stop() => return Ok(by_signal(signal)),
+                    };
+                    self.output.note("the keys have changed; starting the command");
                 }
             }
+            is_restart = true;
+        }
+    }
 
-            // A signal may also arrive while the command stops for a restart.
-            let exit_code = service.finish(self.output).await?;
-            if service.process.was_asked_to_stop() {
-                return Ok(exit_code);
+    /// Runs the command until it exits, or the keys change.
+    async fn run_command(
+        &self,
+        environment: &mut Environment,
+        is_restart: bool,
+        changed: &Notify,
+        signals: &mut Signals,
+    ) -> Result<RunEnd, CliError> {
+        let started = Instant::now();
+        let mut service = match Service::start(self.command(environment), &self.args.service, signals) {
+            Err(error) if is_restart => return Ok(RunEnd::Failed { why: error.to_string(), exit_code: 1 }),
+            service => service?,
+        };
+
+        let interruption = service.run_until(self.await_change(environment, changed, true)).await;
+        let is_on_probation = started.elapsed() < PROBATION;
+        match &interruption {
+            Interruption::Exited => {}
+            Interruption::Stop(signal) => service.process.forward(*signal),
+            Interruption::Done(_) => {
+                self.output.note("the keys have changed; restarting the command");
+                service.process.terminate();
             }
         }
+
+        // A signal may also arrive while the command stops.
+        let exit_code = service.finish(self.output).await?;
+        Ok(match interruption {
+            _ if service.process.was_asked_to_stop() => RunEnd::Exit(exit_code),
+            Interruption::Done(next) => RunEnd::Changed(next),
+            _ if exit_code != 0 && is_on_probation && !service.process.has_obeyed_signal(exit_code) => {
+                // The exit may have interrupted the wait after a change.
+                changed.notify_one();
+                RunEnd::Failed { why: format!("the command exited with {exit_code}"), exit_code }
+            }
+            _ => RunEnd::Exit(exit_code),
+        })
     }
 
     fn command(&self, environment: &Environment) -> Command {
@@ -104,38 +183,50 @@ impl Exec<'_> {
                 Ok(folders) => {
                     self.output
                         .note(&format!("warning: starting from the cache, which may be outdated: {outage}"));
-                    Environment::new(&folders, self.args)?
+                    Environment::new(folders, self.args)?
                 }
                 Err(error) => {
                     self.output.note(&format!("cannot start from the cache: {error:#}"));
                     return Err(outage);
                 }
             },
-            (read, _) => read?,
+            (read, _) => read.inspect(|environment| self.save(environment))?,
         };
         environment.warn(self.output);
         Ok(environment)
     }
 
-    /// Waits until the keys give other variables, and stores those in `current`.
-    async fn await_change(&self, current: &mut Environment, changed: &Notify) {
+    /// Waits until the keys give other variables than those in `current`, which follows any other changes.
+    async fn await_change(
+        &self,
+        current: &mut Environment,
+        changed: &Notify,
+        is_running: bool,
+    ) -> Environment {
+        let splay = if is_running { self.args.splay } else { Duration::ZERO };
         let mut log = StateLog::default();
         loop {
             changed.notified().await;
             let fraction = f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX);
-            sleep(SETTLE_TIME + self.args.splay.mul_f64(fraction)).await;
+            sleep(SETTLE_TIME + splay.mul_f64(fraction)).await;
 
             // The mirrors may be at different revisions, so the keys are read again.
             match self.read(Some(current)).await {
                 Ok(next) => {
                     log.recovery(self.output, "the keys can be used again");
-                    let previous = std::mem::replace(current, next);
-                    if current.warnings != previous.warnings {
-                        current.warn(self.output);
+                    if next.warnings != current.warnings {
+                        next.warn(self.output);
                     }
-                    if current.variables != previous.variables {
-                        return;
+
+                    // The variables with which the command has failed stay out of the cache.
+                    let has_changed = next.variables != current.variables;
+                    if has_changed || is_running {
+                        self.save(&next);
                     }
+                    if has_changed {
+                        return next;
+                    }
+                    *current = next;
                 }
                 Err(error) => {
                     log.failure(self.output, "the command keeps its variables", &error);
@@ -150,7 +241,7 @@ impl Exec<'_> {
         }
     }
 
-    /// Reads all prefixes at one revision, and caches them if they are usable.
+    /// Reads all prefixes at one revision.
     async fn read(&self, running: Option<&Environment>) -> Result<Environment, CliError> {
         let mut revision = None;
         let mut folders = Vec::new();
@@ -164,15 +255,17 @@ impl Exec<'_> {
             folders.push(Folder { prefix: prefix.clone(), items: keys::relative(items, prefix) });
         }
 
-        let environment = Environment::new(&folders, self.args)?;
+        let environment = Environment::new(folders, self.args)?;
         if let Some(running) = running.filter(|_| !self.args.allow_empty) {
             environment.check_none_emptied(running)?;
         }
+        Ok(environment)
+    }
 
-        if let Some(Err(error)) = self.cache.as_ref().map(|cache| cache.save(folders)) {
+    fn save(&self, environment: &Environment) {
+        if let Some(Err(error)) = self.cache.as_ref().map(|cache| cache.save(environment.folders.clone())) {
             self.output.note(&format!("warning: cannot update the cache: {error:#}"));
         }
-        Ok(environment)
     }
 }
 

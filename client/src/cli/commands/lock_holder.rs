@@ -6,6 +6,7 @@ use crate::cli::error::CliError;
 use crate::cli::files::value;
 use crate::cli::output::Output;
 use crate::cli::process::child::{ChildProcess, TOKEN_VARIABLE, by_signal, exit_code};
+use crate::cli::process::service::reopen_null_input;
 use crate::cli::process::signals::{Signals, has_terminal};
 use crate::recipes::{KeptLease, Lock, LockRequest};
 use crate::{Client, Fence, WriteError};
@@ -200,13 +201,16 @@ impl Holder<'_> {
         // On a terminal, the command stays in this process group, so that it can read its input.
         let mut command = Command::new(program);
         command.args(arguments).env(TOKEN_VARIABLE, lock.token().to_string());
+        reopen_null_input(command.as_std_mut());
         let mut running = ChildProcess::start(command, !has_terminal(), margin)?;
+        running.set_kill_mode(self.flags.kill_mode, self.flags.kill_after);
 
         let (status, was_stopped) = loop {
             tokio::select! {
                 biased;
                 () = lock.ends_within(margin) => {
                     // Once the lock is lost, the next holder may start.
+                    running.set_kill_mode(self.flags.kill_mode, margin);
                     running.terminate();
                     running.finish(signals, async { drop(timeout(margin, lock.lost()).await) }).await?;
                     return lost(", so the command was stopped");
@@ -219,6 +223,10 @@ impl Holder<'_> {
                     break (status, false);
                 }
                 signal = signals.recv() => {
+                    if running.decides_about(signal) {
+                        running.pass_on(signal);
+                        continue;
+                    }
                     running.forward(signal);
                     if signal.asks_to_stop() {
                         break (self.let_stop(&mut running, &lock, signals).await?, true);

@@ -12,7 +12,7 @@ use crate::cli::args::SyncArgs;
 use crate::cli::connection;
 use crate::cli::error::{CliError, is_rejection};
 use crate::cli::files::formats::Warnings;
-use crate::cli::files::synced_directory::{self, Directory, Files, STATE_DIRECTORY, has_contents};
+use crate::cli::files::synced_directory::{self, Directory, Files, Switching, has_contents};
 use crate::cli::files::trial::{self, Trial};
 use crate::cli::output::Output;
 use crate::cli::process::child::by_signal;
@@ -51,7 +51,7 @@ pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Res
         args: &args,
         hooks,
         is_command_due: true,
-        may_switch_prefix: args.switch_prefix,
+        switching: if args.switch_prefix { Switching::Always } else { Switching::IfNoFileIsDeleted },
         last_render: None,
         warned: Warnings::new(),
         problem: None,
@@ -85,8 +85,8 @@ fn check_target(args: &SyncArgs) -> Result<(), CliError> {
 /// Rolls back the files that a killed process has left unchecked. This must not wait for the cluster. The
 /// first update tries again, and reports any error.
 fn undo_interrupted_check(args: &SyncArgs) {
-    if args.file.join(STATE_DIRECTORY).is_dir() {
-        let _ = Directory::open(&args.file);
+    if synced_directory::is_synced(&args.file) {
+        let _ = Directory::open(&args.file, args.mode);
     } else if args.check_in_place.is_some() && !args.is_directory() {
         let _ = trial::roll_back(&args.file);
     }
@@ -112,8 +112,8 @@ struct FileSync<'a> {
     /// Whether the command has yet to succeed with the current file. That is so at startup, because an
     /// earlier process may have stopped just after writing the file.
     is_command_due: bool,
-    /// Whether `--switch-prefix` is still unused. It applies once, or two processes would take turns forever.
-    may_switch_prefix: bool,
+    /// Only the first update may take over another prefix's directory, or two processes would take turns forever.
+    switching: Switching,
     last_render: Option<RenderRun>,
     /// The warnings about the last file, which are not repeated.
     warned: Warnings,
@@ -257,7 +257,7 @@ impl FileSync<'_> {
             return Ok(());
         }
         Err(Setback::Transient(CliError::Failed(format!(
-            "{} is current except for `{}`, which Balsa did not write; move that out of the way",
+            "{} is current except for `{}`, which Balsa did not write; move that out of the way, or let this user write in it",
             file.display(),
             Vec::from_iter(obstacles).join("`, `")
         ))))
@@ -310,37 +310,39 @@ impl FileSync<'_> {
         let SyncArgs { prefix, file: path, mode, .. } = self.args;
         let failed = |error: anyhow::Error| cannot_update(path, error);
 
-        let mut directory = Directory::open(path).map_err(failed)?;
+        let mut directory = Directory::open(path, *mode).map_err(failed)?;
         synced_directory::check_names(&files).map_err(failed)?;
-        if !self.may_switch_prefix {
-            let doubtful = directory.check_prefix(prefix, &files).map_err(failed)?;
-            let problem = "removing this file, which has no key; if another prefix wrote it, give that \
-                           prefix its own directory";
-            self.output.warn_about(doubtful.iter(), problem);
+        if let Some((names, problem)) =
+            directory.check_prefix(prefix, &files, self.switching).map_err(failed)?
+        {
+            self.output.warn_about(names.iter(), &problem);
         }
 
         let copies = directory.adopt(&files).map_err(failed)?;
         self.output.warn_about(copies.iter(), "saved a local edit here, because the file follows its key");
         let obstacles = directory.skip_blocked(&mut files);
 
-        if !directory.has(&files, *mode) {
+        if !directory.has(&files) {
             self.publish(&mut directory, &files).await?;
         }
 
         directory.record_prefix(prefix).map_err(failed)?;
-        self.may_switch_prefix = false;
+        self.switching = Switching::Never;
         Ok(obstacles)
     }
 
     /// Makes the files the directory's current version, if the checks accept them.
     async fn publish(&mut self, directory: &mut Directory, files: &Files) -> Result<(), Setback> {
-        let SyncArgs { file: path, mode, check_in_place, .. } = self.args;
+        let SyncArgs { file: path, check_in_place, .. } = self.args;
         let failed = |error: anyhow::Error| cannot_update(path, error);
         let rejected =
             |error| Setback::Transient(CliError::Failed(format!("{error}; keeping the directory")));
 
-        let staged = directory.stage(files, *mode).map_err(failed)?;
-        self.hooks.check_path(staged.path()).await.map_err(rejected)?;
+        let staged = directory.stage(files).map_err(failed)?;
+        if let Err(error) = self.hooks.check_path(staged.path()).await {
+            staged.reject();
+            return Err(rejected(error));
+        }
 
         // The command is due before the last step, which can fail after it has taken effect.
         if let Some(script) = check_in_place {

@@ -1,21 +1,27 @@
-//! A directory whose files change together, by one rename. It may be a mount point, and may contain files of
-//! other programs, which are called foreign.
+//! A directory whose files change together, by one rename. Its folders are real, and each file is a link. It
+//! may be a mount point, and may contain files of other programs, which are called foreign. Those are never
+//! moved or copied, and neither are their folders.
 //!
 //! ```text
-//! cert.pem -> .balsa/current/cert.pem
-//! .balsa/current -> version-x7Kq2a/files
-//! .balsa/prefix
-//! .balsa/version-x7Kq2a/files/cert.pem
-//! .balsa/version-x7Kq2a/written.json
+//! cert.pem -> ..balsa/current/cert.pem
+//! sites/shop.conf -> ../..balsa/current/sites/shop.conf
+//! ..balsa/current -> version-x7Kq2a/files
+//! ..balsa/prefix
+//! ..balsa/version-x7Kq2a/files/cert.pem
+//! ..balsa/version-x7Kq2a/written.json
 //! ```
 //!
-//! Programs such as Traefik load every file below the directory, also hidden ones, after each inotify event
-//! in it. So preparing a version causes no event, and every update, even a rejected or interrupted one, ends
-//! with a single version and then an event.
+//! Many programs skip names that start with two dots, because a mounted ConfigMap has them too. Others, such as
+//! Traefik, load every file below the directory after each inotify event in it. So preparing a version causes no
+//! event, and every update, even a rejected or interrupted one, ends with a single version and then an event.
 
+mod conversion;
+mod folders;
+mod links;
 mod ownership;
 mod version;
 
+pub(in crate::cli) use ownership::Switching;
 pub(in crate::cli) use version::has_contents;
 
 use anyhow::{Context as _, ensure};
@@ -26,17 +32,17 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use version::{TRAVERSABLE, Version, set_directory_mode};
 
-/// The subdirectory that has the versions.
-pub(in crate::cli) const STATE_DIRECTORY: &str = ".balsa";
-/// A file that appears for a moment, to wake the directory's watchers.
-const EVENT: &str = ".balsa-changed";
+/// The subdirectory that has the versions. The names of all temporary entries start with it too.
+const STATE_DIRECTORY: &str = "..balsa";
+/// A file that appears for a moment, to wake a folder's watchers.
+const EVENT: &str = "..balsa-changed";
+/// The temporary name of an entry that is about to replace another one in the same folder.
+const NEXT: &str = "..balsa-next";
 /// A file that exists from the start of an update until the watchers have been woken.
-const PENDING_EVENT: &str = ".balsa/changed";
-const CURRENT: &str = ".balsa/current";
+const PENDING_EVENT: &str = "..balsa/changed";
+const CURRENT: &str = "..balsa/current";
 /// A link to the version to roll back to. It exists while the current version is being checked in place.
-const PREVIOUS: &str = ".balsa/previous";
-/// The temporary name of a link that is about to replace another entry.
-const NEXT: &str = ".balsa/next";
+const PREVIOUS: &str = "..balsa/previous";
 
 /// The contents of files by their relative paths.
 pub(in crate::cli) type Files = BTreeMap<String, Vec<u8>>;
@@ -46,25 +52,28 @@ pub(in crate::cli) struct Directory {
     root: PathBuf,
     state: File,
     current: Version,
-}
-
-/// A version that is deleted on drop, unless it has become the current one.
-pub(in crate::cli) struct Staged {
-    version: Version,
+    /// The mode of the files, if the user has chosen one.
     mode: Option<u32>,
-    is_current: bool,
 }
 
-/// Returns whether `balsa sync` uses this name in a directory for itself.
+/// A version that is not current yet.
+pub(in crate::cli) struct Staged(Version);
+
+/// Returns whether `balsa sync` uses this relative path for itself.
 pub(in crate::cli) fn is_reserved(name: &str) -> bool {
-    name == STATE_DIRECTORY || name == EVENT
+    let top = name.split_once('/').map_or(name, |(top, _)| top);
+    conversion::RESERVED.contains(&top) || name.split('/').any(|part| part.starts_with(STATE_DIRECTORY))
+}
+
+/// Returns whether any release of `balsa sync` has written to this directory.
+pub(in crate::cli) fn is_synced(root: &Path) -> bool {
+    [STATE_DIRECTORY, conversion::OLD_STATE_DIRECTORY].iter().any(|name| root.join(name).is_dir())
 }
 
 /// Fails unless each key names a file inside the directory.
 pub(in crate::cli) fn check_names(files: &Files) -> anyhow::Result<()> {
     for name in files.keys() {
-        let top = name.split_once('/').map_or(name.as_str(), |(top, _)| top);
-        let is_inside = name.split('/').all(|part| !matches!(part, "" | "." | "..")) && !is_reserved(top);
+        let is_inside = name.split('/').all(|part| !matches!(part, "" | "." | "..")) && !is_reserved(name);
         ensure!(is_inside, "the key `{name}` is not a valid path inside the directory");
 
         for folder in name.match_indices('/').map(|(end, _)| &name[..end]) {
@@ -76,7 +85,7 @@ pub(in crate::cli) fn check_names(files: &Files) -> anyhow::Result<()> {
 
 impl Directory {
     /// Creates or opens a directory, and cleans up after an interrupted update.
-    pub(in crate::cli) fn open(root: &Path) -> anyhow::Result<Directory> {
+    pub(in crate::cli) fn open(root: &Path, mode: Option<u32>) -> anyhow::Result<Directory> {
         fs::create_dir_all(root)?;
         let root = root.canonicalize()?;
         let path = root.join(STATE_DIRECTORY);
@@ -84,96 +93,93 @@ impl Directory {
             fs::create_dir(&path)?;
             set_directory_mode(&path, TRAVERSABLE)?;
         }
-        ensure!(path.symlink_metadata()?.is_dir(), "`{STATE_DIRECTORY}` is not a directory");
+        let state = lock_state(&root, STATE_DIRECTORY)?;
 
-        ensure!(
-            !root.join(CURRENT).symlink_metadata().is_ok_and(|current| current.is_dir()),
-            "`{CURRENT}` is no link, as after a copy that followed links; delete `{STATE_DIRECTORY}`"
-        );
-
-        // Some file systems have no locks.
-        let state = File::open(&path)?;
-        ensure!(
-            !matches!(state.try_lock(), Err(TryLockError::WouldBlock)),
-            "another `balsa sync` is writing it"
-        );
-
-        let current = match linked_version(&root, CURRENT)? {
+        let current = match Version::linked(&root.join(CURRENT))? {
             Some(current) => current,
             None => {
                 let empty = Version::create(&path)?;
-                empty.finish(&empty, None)?;
-                replace(&root, CURRENT, |next| symlink(empty.link_target(), next))?;
+                empty.finish(&root, None)?;
+                replace(&root.join(CURRENT), |next| symlink(empty.link_target(), next))?;
                 state.sync_all()?;
                 empty
             }
         };
 
-        let mut directory = Directory { root, state, current };
+        let mut directory = Directory { root, state, current, mode };
+        let was_interrupted = directory.root.join(PENDING_EVENT).exists();
+        directory.convert()?;
         directory.clean_up()?;
+        directory.current.follow_folders(&directory.root)?;
+        if was_interrupted {
+            directory.wake_subfolders();
+        }
         Ok(directory)
     }
 
     /// Returns whether exactly these files are in place.
-    pub(in crate::cli) fn has(&self, files: &Files, mode: Option<u32>) -> bool {
+    pub(in crate::cli) fn has(&self, files: &Files) -> bool {
         self.current.written() == files.keys().map(PathBuf::from).collect()
-            && files.iter().all(|(name, contents)| has_contents(&self.root.join(name), contents, mode))
+            && files.iter().all(|(name, contents)| has_contents(&self.root.join(name), contents, self.mode))
     }
 
-    /// Writes a new version, with the foreign files of the current one.
-    pub(in crate::cli) fn stage(&self, files: &Files, mode: Option<u32>) -> anyhow::Result<Staged> {
+    /// Writes a new version.
+    pub(in crate::cli) fn stage(&self, files: &Files) -> anyhow::Result<Staged> {
         self.schedule_event()?;
         let version = Version::create(&self.root.join(STATE_DIRECTORY))?;
-        let staged = Staged { version, mode, is_current: false };
 
-        staged.version.set_written(&files.keys().map(PathBuf::from).collect())?;
+        version.set_written(&files.keys().map(PathBuf::from).collect())?;
         for (name, contents) in files {
-            let written = staged.version.write(Path::new(name), contents, &self.current, mode);
-            written.with_context(|| format!("`{name}`"))?;
+            let old = self.current.path().join(name);
+            version.write(Path::new(name), contents, &old, self.mode).with_context(|| format!("`{name}`"))?;
         }
 
-        staged.version.carry_foreign_files(&self.current)?;
-        staged.version.finish(&self.current, mode)?;
-        Ok(staged)
+        version.finish(&self.root, self.mode)?;
+        Ok(Staged(version))
     }
 
     /// Makes a version current, and deletes the previous one.
     pub(in crate::cli) fn switch_to(&mut self, staged: Staged) -> anyhow::Result<()> {
-        let previous = self.swap(staged)?;
-        Ok(self.retire(&previous)?)
+        let previous = self.swap(&staged.0)?;
+        self.retire(&previous)
     }
 
     /// Makes a version current on trial. It is rolled back, also after a crash, unless [`Self::accept`]
     /// follows.
     pub(in crate::cli) fn begin_trial(&mut self, staged: Staged) -> anyhow::Result<()> {
-        replace(&self.root, PREVIOUS, |next| symlink(self.current.link_target(), next))?;
-        self.swap(staged)?;
-        Ok(self.remove_dangling_links()?)
+        replace(&self.root.join(PREVIOUS), |next| symlink(self.current.link_target(), next))?;
+        let previous = self.swap(&staged.0)?;
+        self.remove_links_of(&previous)?;
+        self.add_links(&self.current)
     }
 
     /// Keeps the version that is on trial, and deletes the previous one.
     pub(in crate::cli) fn accept(&self) -> anyhow::Result<()> {
-        let previous = linked_version(&self.root, PREVIOUS)?.context("its previous version is gone")?;
+        let previous = Version::linked(&self.root.join(PREVIOUS))?.context("its previous version is gone")?;
         fs::remove_file(self.root.join(PREVIOUS))?;
         self.state.sync_all()?;
-        Ok(self.retire(&previous)?)
+        self.retire(&previous)
     }
 
     /// Makes a version durable and current, and returns the previous one.
-    fn swap(&mut self, mut staged: Staged) -> anyhow::Result<Version> {
-        for name in staged.version.written() {
+    fn swap(&mut self, new: &Version) -> anyhow::Result<Version> {
+        let written = new.written();
+        for name in &written {
             // Other programs may have changed their files during the check.
-            ensure!(!self.is_occupied(top_of(&name)), "`{}` was changed meanwhile", top_of(&name).display());
-            self.persist_file(&staged.version, &name).with_context(|| format!("`{}`", name.display()))?;
+            if let Some(obstacle) = self.obstacle_to(name) {
+                anyhow::bail!("`{}` was changed meanwhile", obstacle.display());
+            }
+            self.persist_file(new, name).with_context(|| format!("`{}`", name.display()))?;
         }
-        staged.version.carry_foreign_files(&self.current)?;
-        staged.version.finish(&self.current, staged.mode)?;
+        new.remove_files(|name| !written.contains(name));
+
+        // The version's directories follow the folders, which the links bring up to date.
+        self.add_links(new)?;
+        new.finish(&self.root, self.mode)?;
         self.state.sync_all()?;
 
-        self.add_links(&staged.version)?;
-        replace(&self.root, CURRENT, |next| symlink(staged.version.link_target(), next))?;
-        staged.is_current = true;
-        let previous = std::mem::replace(&mut self.current, staged.version.clone());
+        replace(&self.root.join(CURRENT), |next| symlink(new.link_target(), next))?;
+        let previous = std::mem::replace(&mut self.current, new.clone());
 
         self.state.sync_all()?;
         Ok(previous)
@@ -184,32 +190,36 @@ impl Directory {
     fn persist_file(&self, new: &Version, name: &Path) -> io::Result<()> {
         let path = new.path().join(name);
         let reuse = |next: &Path| fs::hard_link(self.current.path().join(name), next);
-        if new.has_same_file(&self.current, name) && replace(&self.root, &path, reuse).is_ok() {
+        if new.has_same_file(&self.current, name) && replace(&path, reuse).is_ok() {
             return Ok(());
         }
         File::open(path)?.sync_all()
     }
 
     /// Deletes the version that was current until now.
-    fn retire(&self, old: &Version) -> io::Result<()> {
-        let written = self.current.written();
-        let changed = written.iter().filter(|name| !self.current.has_same_file(old, name));
-        let changed: BTreeSet<&Path> = changed.map(|name| top_of(name)).collect();
+    fn retire(&self, old: &Version) -> anyhow::Result<()> {
+        let mut changed = self.current.written();
+        changed.retain(|name| !self.current.has_same_file(old, name));
+        self.discard(old)?;
 
-        old.hand_over_foreign_files(&self.current);
-        old.delete();
-        self.remove_dangling_links()?;
-
-        // Some watchers react only to an event that has their file's name.
-        for name in changed.into_iter().filter(|name| self.is_own_link(name)) {
+        // This is the event for a subfolder's watchers, and for those that react only to their file's name.
+        for name in changed.iter().filter(|name| self.is_own_link(name)) {
             let _ = self.link(name); // the old link is still correct
         }
         Ok(())
     }
 
+    /// Deletes a version that is not current, and the links that only it needed.
+    fn discard(&self, old: &Version) -> anyhow::Result<()> {
+        self.remove_links_of(old)?;
+        let linked = self.add_links(&self.current);
+        old.delete();
+        linked
+    }
+
     /// Leaves only the last accepted version, and wakes the watchers if they may have seen another one.
-    fn clean_up(&mut self) -> io::Result<()> {
-        if let Some(previous) = linked_version(&self.root, PREVIOUS)? {
+    fn clean_up(&mut self) -> anyhow::Result<()> {
+        if let Some(previous) = Version::linked(&self.root.join(PREVIOUS))? {
             self.roll_back(previous)?;
         }
 
@@ -218,10 +228,9 @@ impl Directory {
                 if !version.written().is_empty() {
                     let _ = self.schedule_event(); // a full disk must not prevent the deletion
                 }
-                version.delete();
+                self.discard(&version)?;
             }
         }
-        self.remove_dangling_links()?;
 
         // Both steps fail if no event is pending.
         let _ = fs::rename(self.root.join(PENDING_EVENT), self.root.join(EVENT));
@@ -229,8 +238,8 @@ impl Directory {
         Ok(())
     }
 
-    fn roll_back(&mut self, previous: Version) -> io::Result<()> {
-        self.add_links(&previous)?;
+    fn roll_back(&mut self, previous: Version) -> anyhow::Result<()> {
+        let _ = self.add_links(&previous); // `retire` tries again
         fs::rename(self.root.join(PREVIOUS), self.root.join(CURRENT))?;
         let rejected = std::mem::replace(&mut self.current, previous);
         self.state.sync_all()?;
@@ -240,42 +249,18 @@ impl Directory {
     }
 
     fn schedule_event(&self) -> io::Result<()> {
-        replace(&self.root, PENDING_EVENT, |next| File::create_new(next).map(drop))
+        replace(&self.root.join(PENDING_EVENT), |next| File::create_new(next).map(drop))
     }
 
-    /// Creates the missing links for a version that is about to become current.
-    fn add_links(&self, version: &Version) -> io::Result<()> {
-        for entry in version.path().read_dir()? {
-            let name = entry?.file_name();
-            if self.root.join(&name).symlink_metadata().is_err() {
-                symlink(Path::new(CURRENT).join(&name), self.root.join(&name))?;
-            }
+    /// Causes an event in each subfolder, whose files may have changed without one.
+    fn wake_subfolders(&self) {
+        let written = self.current.written();
+        let folders: BTreeSet<&Path> = written.iter().flat_map(|name| folders_above(name)).collect();
+        for folder in folders.into_iter().filter(|folder| self.is_real_folder(folder)) {
+            let event = self.root.join(folder).join(EVENT);
+            let _ = replace(&event, |next| File::create_new(next).map(drop))
+                .and_then(|()| fs::remove_file(event));
         }
-        File::open(&self.root)?.sync_all()
-    }
-
-    /// Replaces a top-level entry with a link into the current version.
-    fn link(&self, name: &Path) -> io::Result<()> {
-        replace(&self.root, name, |next| symlink(Path::new(CURRENT).join(name), next))
-    }
-
-    fn is_own_link(&self, name: &Path) -> bool {
-        self.root.join(name).read_link().is_ok_and(|target| target == Path::new(CURRENT).join(name))
-    }
-
-    /// Returns whether a top-level entry exists that is not a link into the current version.
-    fn is_occupied(&self, name: &Path) -> bool {
-        !self.is_own_link(name) && self.root.join(name).symlink_metadata().is_ok()
-    }
-
-    fn remove_dangling_links(&self) -> io::Result<()> {
-        for entry in self.root.read_dir()? {
-            let entry = entry?;
-            if self.is_own_link(Path::new(&entry.file_name())) && !entry.path().try_exists()? {
-                fs::remove_file(entry.path())?;
-            }
-        }
-        Ok(())
     }
 }
 
@@ -290,41 +275,41 @@ impl Drop for Directory {
 
 impl Staged {
     pub(in crate::cli) fn path(&self) -> &Path {
-        self.version.path()
+        self.0.path()
+    }
+
+    /// Deletes a version that its check has rejected, with any files that the check has left in it.
+    pub(in crate::cli) fn reject(self) {
+        self.0.remove_files(|_| true);
     }
 }
 
-impl Drop for Staged {
-    fn drop(&mut self) {
-        if !self.is_current {
-            self.version.remove_files(|_| true);
-            self.version.delete();
-        }
-    }
+/// Opens a state directory, and locks it against other updates.
+fn lock_state(root: &Path, name: &str) -> anyhow::Result<File> {
+    let path = root.join(name);
+    ensure!(path.symlink_metadata()?.is_dir(), "`{name}` is not a directory");
+    ensure!(
+        !path.join("current").symlink_metadata().is_ok_and(|current| current.is_dir()),
+        "`{name}/current` is no link, as after a copy that followed links; delete `{name}`"
+    );
+
+    // Some file systems have no locks.
+    let state = File::open(&path)?;
+    ensure!(!matches!(state.try_lock(), Err(TryLockError::WouldBlock)), "another `balsa sync` is writing it");
+    Ok(state)
 }
 
-/// Returns the version that a link in the state directory points to.
-fn linked_version(root: &Path, link: &str) -> io::Result<Option<Version>> {
-    let Ok(target) = root.join(link).read_link() else { return Ok(None) };
-    let versions = Version::list(&root.join(STATE_DIRECTORY))?;
-    Ok(versions.into_iter().find(|version| version.link_target() == target && version.path().is_dir()))
-}
-
-/// Atomically replaces an entry below `root` with the one that `create` makes under a temporary name.
-fn replace(
-    root: &Path,
-    name: impl AsRef<Path>,
-    create: impl FnOnce(&Path) -> io::Result<()>,
-) -> io::Result<()> {
-    let next = root.join(NEXT);
-    let _ = fs::remove_file(&next); // it exists only after a failure
+/// Atomically replaces an entry with the one that `create` makes under a temporary name.
+fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    let next = path.with_file_name(NEXT);
+    let _ = fs::remove_file(&next); // it exists only after a crash
     create(&next)?;
-    fs::rename(next, root.join(name))
+    fs::rename(&next, path).inspect_err(|_| drop(fs::remove_file(&next)))
 }
 
-/// Returns the first component of a relative path.
-fn top_of(name: &Path) -> &Path {
-    name.iter().next().map_or(name, Path::new)
+/// Returns the folders of a relative path, innermost first.
+fn folders_above(name: &Path) -> impl Iterator<Item = &Path> {
+    name.ancestors().skip(1).filter(|folder| !folder.as_os_str().is_empty())
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -336,8 +321,8 @@ mod tests {
 
     fn stage(root: &Path, value: u8) -> (Directory, Staged) {
         let files = Files::from([("same".to_owned(), vec![0]), ("changing".to_owned(), vec![value])]);
-        let directory = Directory::open(root).unwrap();
-        let staged = directory.stage(&files, None).unwrap();
+        let directory = Directory::open(root, None).unwrap();
+        let staged = directory.stage(&files).unwrap();
         (directory, staged)
     }
 
@@ -371,12 +356,13 @@ mod tests {
 
         let (directory, rejected) = stage(root, 2);
         assert!(events(&watcher).is_empty());
-        drop(rejected);
+        rejected.reject();
         drop(directory);
         assert_eq!(events(&watcher), [EVENT]);
 
         publish(root, 3);
-        let named: Vec<_> = events(&watcher).into_iter().filter(|name| !name.is_empty()).collect();
+        let named: Vec<_> =
+            events(&watcher).into_iter().filter(|name| !name.is_empty() && name != NEXT).collect();
         assert_eq!(named, ["changing", EVENT]);
     }
 }

@@ -3,8 +3,11 @@
 //! A command inherits the connection of this process, gets the signals that this process gets, and does not
 //! outlive it.
 
+use super::descendants::Descendants;
 use super::signals::{Received, Signals};
+use super::table::is_stopped_by_quit;
 use super::zombies::{Awaited, has_only_zombies};
+use crate::cli::args::KillMode;
 use crate::cli::connection;
 use crate::cli::error::CliError;
 use rustix::process::{self, Pid, Signal};
@@ -20,17 +23,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Shells report a process that was killed by a signal with this exit code plus the signal number.
 const SIGNAL_EXIT_BASE: i32 = 128;
 /// A script that waits for the end of its input, and then stops the process or group `$1` within `$2`
-/// seconds.
-const GUARD: &str =
-    r#"trap '' HUP INT QUIT TERM; read _; kill -s TERM -- "$1" && sleep "$2"; kill -s KILL -- "$1""#;
+/// seconds. BusyBox's `kill` fails on `--`, and dash's `kill -s` needs it.
+const GUARD: &str = r#"trap '' HUP INT QUIT TERM; read _; kill -TERM "$1" && sleep "$2"; kill -KILL "$1""#;
 
 /// A running command. It is killed if it is dropped.
 pub(in crate::cli) struct ChildProcess {
     child: Child,
     pid: Pid,
     has_group: bool,
+    kill_mode: KillMode,
+    /// The time that the command has to stop, of which a shell gets a part to pass a signal on.
+    stop_time: Duration,
+    /// Present once the command alone has had a stop signal.
+    descendants: Option<Descendants>,
     /// Whether it was sent a signal that ends a process by default.
     was_signalled: bool,
+    /// The last signal that was passed on, other than a stop signal.
+    last_passed: Option<Received>,
     was_terminated: bool,
     was_asked_to_stop: bool,
     _awaited: Awaited,
@@ -87,11 +96,29 @@ impl ChildProcess {
             child,
             pid,
             has_group,
+            kill_mode: KillMode::Group,
+            stop_time: Duration::ZERO,
+            descendants: None,
             was_signalled: false,
+            last_passed: None,
             was_terminated: false,
             was_asked_to_stop: false,
             _guard: guard,
         })
+    }
+
+    /// Chooses which processes get a stop signal, and says how long they will have. By default, all do.
+    pub(in crate::cli) fn set_kill_mode(&mut self, kill_mode: KillMode, stop_time: Duration) {
+        self.kill_mode = kill_mode;
+        self.stop_time = stop_time;
+    }
+
+    /// Returns whether only the command knows the meaning of a signal. SIGQUIT stops nginx, but only makes a JVM
+    /// print its threads.
+    pub(in crate::cli) fn decides_about(&self, received: Received) -> bool {
+        received.is(Signal::QUIT)
+            && !self.reaches_group(received)
+            && !is_stopped_by_quit(self.pid.as_raw_pid())
     }
 
     pub(in crate::cli) async fn wait(&mut self) -> Result<ExitStatus, CliError> {
@@ -105,28 +132,43 @@ impl ChildProcess {
         self.was_signalled || status.signal().is_some()
     }
 
+    /// Returns whether the command's exit is the likely result of the last signal that was passed on.
+    pub(in crate::cli) fn has_obeyed_signal(&self, exit_code: u8) -> bool {
+        self.last_passed.is_some_and(|received| received.is(Signal::QUIT) || exit_code == by_signal(received))
+    }
+
     /// Returns whether a signal that means "stop" was forwarded.
     pub(in crate::cli) fn was_asked_to_stop(&self) -> bool {
         self.was_asked_to_stop
     }
 
-    /// Forwards a signal. Termination signals also go to the command's descendants.
+    /// Forwards a signal. A stop signal also concerns the command's descendants.
     pub(in crate::cli) fn forward(&mut self, received: Received) {
-        self.was_signalled |= received.is_fatal();
-        self.was_terminated |= received.is(Signal::TERM);
         self.was_asked_to_stop |= received.asks_to_stop();
+        if !received.asks_to_stop() {
+            return self.pass_on(received);
+        }
+        self.was_signalled = true;
+        self.was_terminated |= received.is(Signal::TERM);
 
         // The terminal signals all processes of this group, and a second Ctrl-C makes many programs skip
         // their cleanup.
         if self.has_group || !received.is_from_terminal {
-            self.send(received.number, received.asks_to_stop());
+            self.ask_to_stop(received.number, self.reaches_group(received));
         }
     }
 
-    /// Sends SIGTERM to the command and its descendants, unless they have had it.
+    /// Sends a signal to the command alone, whatever it means.
+    pub(in crate::cli) fn pass_on(&mut self, received: Received) {
+        self.was_signalled |= received.is_fatal();
+        self.last_passed = Some(received);
+        self.send(received.number, false);
+    }
+
+    /// Stops the command with SIGTERM, unless it has had that.
     pub(in crate::cli) fn terminate(&mut self) {
         if !std::mem::replace(&mut self.was_terminated, true) {
-            self.send(Signal::TERM.as_raw(), true);
+            self.ask_to_stop(Signal::TERM.as_raw(), self.kill_mode == KillMode::Group);
         }
     }
 
@@ -146,10 +188,14 @@ impl ChildProcess {
                 Some(_) => self.terminate(),
                 None => {}
             }
+            if let Some(descendants) = &mut self.descendants {
+                descendants.signal_next(exited.is_some());
+            }
 
+            let is_polling = exited.is_some() || self.descendants.is_some();
             tokio::select! {
                 status = self.wait(), if exited.is_none() => exited = Some(status?),
-                () = tokio::time::sleep(POLL_INTERVAL), if exited.is_some() => {}
+                () = tokio::time::sleep(POLL_INTERVAL), if is_polling => {}
                 received = signals.recv() => self.forward(received),
                 () = &mut kill_deadline => break,
             }
@@ -162,6 +208,18 @@ impl ChildProcess {
     /// Sends SIGKILL to the command and its descendants.
     pub(in crate::cli) fn kill(&self) {
         self.send(Signal::KILL.as_raw(), true);
+    }
+
+    /// Returns whether a signal goes to all descendants at once, as a terminal's would without this process.
+    fn reaches_group(&self, received: Received) -> bool {
+        self.kill_mode == KillMode::Group || received.is_from_terminal || received.is(Signal::HUP)
+    }
+
+    fn ask_to_stop(&mut self, signal: i32, to_group: bool) {
+        if self.has_group && !to_group && self.descendants.is_none() {
+            self.descendants = Some(Descendants::new(self.pid.as_raw_pid(), signal, self.stop_time));
+        }
+        self.send(signal, to_group);
     }
 
     /// Returns whether the exited command has left processes in its group.

@@ -1,9 +1,12 @@
 //! Processes: the signals that this one receives, and the supervision of those that it starts.
 
+mod table;
+
 pub(super) mod signals;
 pub(super) mod zombies;
 
 pub(super) mod child;
+mod descendants;
 pub(super) mod service;
 
 pub(super) mod reload;

@@ -6,6 +6,8 @@ use crate::cli::args::ServiceArgs;
 use crate::cli::connection;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
+use std::fs::File;
+use std::path::Path;
 use std::pin::pin;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -20,6 +22,7 @@ const CREDENTIALS: [&str; 6] = [
     "BALSA_CLUSTER_KEY",
     "BALSA_BACKUP_KEY",
 ];
+const NULL: &str = "/dev/null";
 /// The time that killed descendants get to release their ports. Those of a nested supervisor are in another
 /// process group, so they cannot be waited for.
 const KILL_PAUSE: Duration = Duration::from_millis(500);
@@ -35,6 +38,18 @@ pub(in crate::cli) fn command(args: &ServiceArgs) -> Command {
     }
     connection::pass_to(&mut command);
     command
+}
+
+/// If this process's input is `/dev/null`, gives the command one that is open for writing too. That tells a
+/// script's input from that of its background jobs, which get their signals later.
+pub(in crate::cli) fn reopen_null_input(command: &mut Command) {
+    if std::fs::read_link("/proc/self/fd/0").is_ok_and(|input| input == Path::new(NULL)) {
+        command.stdin(null_input());
+    }
+}
+
+fn null_input() -> Stdio {
+    File::options().read(true).write(true).open(NULL).map_or_else(|_| Stdio::null(), Stdio::from)
 }
 
 /// A running service with its descendants.
@@ -60,11 +75,14 @@ impl<'a> Service<'a> {
     ) -> Result<Self, CliError> {
         // Outside the terminal's session, nothing keeps a background job from taking the shell's input.
         if balsa_sys::is_background_job() {
-            command.stdin(Stdio::null());
+            command.stdin(null_input());
         }
+        reopen_null_input(&mut command);
 
         // The service dies at once with this process, whose own supervisor may start a replacement.
-        let process = ChildProcess::start_session(command.into(), Duration::ZERO)?;
+        signals.pass_ignored_to(&mut command);
+        let mut process = ChildProcess::start_session(command.into(), Duration::ZERO)?;
+        process.set_kill_mode(args.kill_mode, args.kill_after);
         Ok(Service { process, signals, kill_after: args.kill_after })
     }
 
@@ -76,10 +94,10 @@ impl<'a> Service<'a> {
                 biased;
                 _ = self.process.wait() => return Interruption::Exited,
                 signal = self.signals.recv() => {
-                    if signal.asks_to_stop() {
+                    if signal.asks_to_stop() && !self.process.decides_about(signal) {
                         return Interruption::Stop(signal);
                     }
-                    self.process.forward(signal);
+                    self.process.pass_on(signal);
                 }
                 done = &mut work => return Interruption::Done(done),
             }

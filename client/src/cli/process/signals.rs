@@ -19,6 +19,8 @@ const NUMBER_MAX: i32 = 64;
 /// The listeners for a set of signals.
 pub(in crate::cli) struct Signals {
     listeners: Vec<(i32, unix::Signal)>,
+    /// The signals that this process was started to ignore, but listens for.
+    ignored: Vec<Signal>,
     had_terminal: bool,
     was_received: bool,
 }
@@ -67,14 +69,29 @@ impl Signals {
         Signals::listen((1..=NUMBER_MAX).filter(|number| !is_left_alone(number)))
     }
 
-    /// Like [`Signals::for_child`], but also catches Ctrl-Z, which would leave a service running
-    /// unsupervised.
+    /// Like [`Signals::for_child`], but also catches the signals that would suspend this process, and those that
+    /// it was started to ignore. The service may have handlers for them.
     pub(in crate::cli) fn for_service() -> Result<Signals, CliError> {
+        let catchable =
+            (1..=NUMBER_MAX).filter(|number| !is_among(*number, &OWN) && !is_among(*number, &STOPS));
+        let ignored =
+            catchable.filter_map(Signal::from_named_raw).filter(|signal| balsa_sys::ignores(*signal));
+        let ignored: Vec<Signal> = ignored.collect();
+
         let mut signals = Signals::for_child()?;
-        if signals.had_terminal {
-            signals.listeners.extend(Signals::listen([Signal::TSTP.as_raw()])?.listeners);
+        for number in SUSPENDS.iter().chain(&ignored).map(|signal| signal.as_raw()) {
+            if signals.listeners.iter().all(|(other, _)| *other != number) {
+                signals
+                    .listeners
+                    .extend(unix::signal(SignalKind::from_raw(number)).map(|listener| (number, listener)));
+            }
         }
-        Ok(signals)
+        Ok(Signals { ignored, ..signals })
+    }
+
+    /// Makes a command start with the signals ignored that this process started with, as under `nohup`.
+    pub(in crate::cli) fn pass_ignored_to(&self, command: &mut std::process::Command) {
+        balsa_sys::ignore_signals(command, self.ignored.clone());
     }
 
     /// Skips the signals that cannot be caught, and those that are ignored, as SIGHUP is under `nohup`.
@@ -94,7 +111,7 @@ impl Signals {
                 Err(_) => {}
             }
         }
-        Ok(Signals { listeners, had_terminal: has_terminal(), was_received: false })
+        Ok(Signals { listeners, ignored: Vec::new(), had_terminal: has_terminal(), was_received: false })
     }
 
     /// Awaits one step of a longer operation, so that its outcome can be reported. Only a second signal
@@ -128,15 +145,25 @@ impl Signals {
         });
         let number = number.await;
 
-        let is_terminal_gone = self.had_terminal && !has_terminal();
+        let is_terminal_gone = self.had_terminal && !has_terminal() && !self.ignored.contains(&Signal::HUP);
         Received { number, is_from_terminal: balsa_sys::was_from_terminal(number), is_terminal_gone }
+    }
+
+    /// Waits for a signal that means "stop", and drops all others.
+    pub(in crate::cli) async fn asked_to_stop(&mut self) -> Received {
+        loop {
+            let received = self.recv().await;
+            if received.asks_to_stop() {
+                return received;
+            }
+        }
     }
 
     /// Waits for a signal that ends a command while it has no child.
     pub(in crate::cli) async fn stopped(&mut self) -> Received {
         loop {
             let received = self.recv().await;
-            if received.asks_to_stop() || received.is(Signal::HUP) {
+            if received.asks_to_stop() || (received.is(Signal::HUP) && !self.ignored.contains(&Signal::HUP)) {
                 return received;
             }
         }

@@ -2,9 +2,9 @@
 //!
 //! PID 1 of a container adopts all orphans, and must wait for them, or they fill the process table.
 
+use super::table::processes;
 use parking_lot::Mutex;
 use rustix::process::{self, Pid, WaitOptions};
-use std::fs::DirEntry;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The IDs of the children that tokio waits for.
@@ -53,22 +53,4 @@ fn reap_orphans() {
             let _ = process::waitpid(Some(zombie.pid), WaitOptions::NOHANG); // it may have another parent
         }
     }
-}
-
-struct Process {
-    pid: Pid,
-    group: i32,
-    is_zombie: bool,
-}
-
-fn processes() -> impl Iterator<Item = Process> {
-    let parse = |entry: DirEntry| {
-        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
-        let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
-        // The state, the parent and the group follow the name, which is in parentheses.
-        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-        let is_zombie = fields.next()? == "Z";
-        Some(Process { pid, group: fields.nth(1)?.parse().ok()?, is_zombie })
-    };
-    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(parse)
 }

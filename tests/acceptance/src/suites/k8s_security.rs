@@ -7,6 +7,7 @@
 //! locking out any client.
 
 mod application;
+mod service;
 
 use super::readme_curl::Session;
 use balsa_harness::binary;
@@ -62,6 +63,8 @@ async fn fresh_install(namespace: &Namespace, quick: bool) -> Outcome<String> {
         let figures = serve_authorized_clients(&release).await?;
         let sidecar =
             Namespace::with("balsa-shop", async |shop| application::run(&release, shop).await).await?;
+        let service =
+            Namespace::with("balsa-greeter", async |shop| service::run(&release, shop).await).await?;
         let folder = tempfile::tempdir().context("make a folder for a backup")?;
         let backup = folder.path().join("balsa.backup");
         use_the_tools(&release, binary::text(&backup)?).await?;
@@ -69,7 +72,7 @@ async fn fresh_install(namespace: &Namespace, quick: bool) -> Outcome<String> {
             install_again(&release).await?;
             restore(&release, binary::text(&backup)?).await?;
         }
-        Ok::<_, Failure>(format!("{figures}, {sidecar}"))
+        Ok::<_, Failure>(format!("{figures}, {sidecar}, {service}"))
     };
     let legitimate = async {
         let figures = steps.await;

@@ -41,7 +41,7 @@ const NOT_ALLOWED: &str = "skipped, because this variable controls what the comm
                            --allow-variable NAME permits it";
 
 /// The keys of a prefix, named without it.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Folder {
     pub(super) prefix: String,
     pub(super) items: Vec<Item>,
@@ -51,12 +51,14 @@ pub(super) struct Folder {
 pub(super) struct Environment {
     pub(super) variables: BTreeMap<String, OsString>,
     pub(super) warnings: Warnings,
+    /// The keys that the variables come from.
+    pub(super) folders: Vec<Folder>,
 }
 
 impl Environment {
-    pub(super) fn new(folders: &[Folder], args: &ExecArgs) -> Result<Environment, CliError> {
+    pub(super) fn new(folders: Vec<Folder>, args: &ExecArgs) -> Result<Environment, CliError> {
         let mut environment = Environment::default();
-        for folder in folders {
+        for folder in &folders {
             environment.add(folder, args)?;
         }
 
@@ -68,7 +70,7 @@ impl Environment {
             }));
         }
         environment.check_values().map_err(CliError::Failed)?;
-        Ok(environment)
+        Ok(Environment { folders, ..environment })
     }
 
     /// Fails if a prefix has lost all its keys. The defaults of an earlier prefix would then take their
@@ -122,6 +124,11 @@ impl Environment {
                 return Err(CliError::Failed(why));
             }
             self.variables.insert(name, OsString::from_vec(value));
+        }
+
+        if args.require_all && keys_by_name.is_empty() {
+            let why = if folder.items.is_empty() { "has no keys" } else { "has no key that can be used" };
+            return Err(CliError::Failed(format!("`{}` {why}, and --require-all is set", folder.prefix)));
         }
         Ok(())
     }
@@ -180,7 +187,7 @@ mod tests {
         let Command::Exec(args) = Args::parse_from(line.split_whitespace()).command else {
             unreachable!("{line}")
         };
-        Environment::new(folders, &args)
+        Environment::new(folders.to_vec(), &args)
     }
 
     fn is_usable(items: &[(&str, &str)]) -> bool {

@@ -14,7 +14,7 @@ use crate::cli::output::Output;
 use crate::cli::process::service::StateLog;
 use crate::{Cause, Client, ReadError, WriteError};
 use balsa_wire::kv::Item;
-use balsa_wire::problem::Code;
+use balsa_wire::problem::{Code, ExtraCode, Problem};
 use serde_json::value::RawValue;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -34,13 +34,20 @@ pub(super) struct Registration<'a> {
     args: &'a RegisterArgs,
     value: Box<RawValue>,
     /// The lease that the key may have.
-    lease: Option<u64>,
+    lease: Option<Lease>,
     /// Whether the key had that lease when it was last read or written.
     is_attached: bool,
     /// The revision of the key when it was first read, which is 0 if it did not exist.
     first_revision: Option<u64>,
     was_written: bool,
     log: StateLog,
+}
+
+#[derive(Clone)]
+struct Lease {
+    id: u64,
+    /// Writes only to the cluster that has granted the lease. In a recreated one, the ID may be another client's.
+    client: Client,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -137,32 +144,36 @@ impl<'a> Registration<'a> {
     async fn register(&mut self) -> Result<State, CliError> {
         self.renew().await?;
         let item = self.read().await?;
-        if self.lease.is_some() && item.as_ref().is_some_and(|item| item.lease == self.lease) {
+        let own_lease = self.lease.as_ref().map(|lease| lease.id);
+        if own_lease.is_some() && item.as_ref().is_some_and(|item| item.lease == own_lease) {
             self.is_attached = true;
             return Ok(State::Registered);
         }
 
-        // A lease that has lost its key is left to expire. If the cluster was recreated, its ID may now
-        // belong to another client.
+        // A lease that has lost its key is left to expire, because others may have attached keys to it.
         if std::mem::take(&mut self.is_attached) {
             self.lease = None;
         }
 
-        let put = self.client.put(&self.args.key, &self.value);
-        let put = match item {
-            None => put.if_absent(),
+        let predecessor = match item {
+            None => None,
             // This is the registration of the predecessor, unchanged since the start.
             Some(item) if item.lease.is_some() && Some(item.revision) == self.first_revision => {
-                put.if_revision(item.revision)
+                Some(item.revision)
             }
             Some(_) => return Ok(State::Displaced),
         };
 
         let lease = self.lease_or_grant().await?;
+        let put = lease.client.put(&self.args.key, &self.value);
+        let put = match predecessor {
+            Some(revision) => put.if_revision(revision),
+            None => put.if_absent(),
+        };
 
         // The write may be applied even if it fails or is cancelled.
         self.was_written = true;
-        match put.lease(lease).await {
+        match put.lease(lease.id).await {
             Ok(_) => {
                 self.is_attached = true;
                 Ok(State::Registered)
@@ -174,8 +185,8 @@ impl<'a> Registration<'a> {
 
     /// Renews the lease, or forgets it if it has expired.
     async fn renew(&mut self) -> Result<(), WriteError> {
-        let Some(lease) = self.lease else { return Ok(()) };
-        match self.client.keep_lease_within(lease, self.interval()).await {
+        let Some(lease) = &self.lease else { return Ok(()) };
+        match lease.client.keep_lease_within(lease.id, self.interval()).await {
             Ok(_) => {}
             Err(error) if is_gone(&error) => self.lease = None,
             Err(error) => return Err(error),
@@ -183,17 +194,17 @@ impl<'a> Registration<'a> {
         Ok(())
     }
 
-    async fn lease_or_grant(&mut self) -> Result<u64, WriteError> {
-        if let Some(lease) = self.lease {
-            return Ok(lease);
+    async fn lease_or_grant(&mut self) -> Result<Lease, WriteError> {
+        if let Some(lease) = &self.lease {
+            return Ok(lease.clone());
         }
-        let granted = self.client.grant_lease(self.args.ttl).await?;
-        Ok(*self.lease.insert(granted.lease))
+        let (granted, client) = self.client.grant_pinned_lease(self.args.ttl).await?;
+        Ok(self.lease.insert(Lease { id: granted.lease, client }).clone())
     }
 
     async fn withdraw(&mut self) -> Result<State, CliError> {
-        if let Some(lease) = self.lease {
-            match self.client.revoke_lease(lease).await {
+        if let Some(lease) = &self.lease {
+            match lease.client.revoke_lease(lease.id).await {
                 Err(error) if !is_gone(&error) => return Err(error.into()),
                 _ => self.lease = None,
             }
@@ -207,5 +218,6 @@ impl<'a> Registration<'a> {
 }
 
 fn is_gone(error: &WriteError) -> bool {
-    error.cause().code() == Some(Code::LeaseNotFound)
+    let is_other_cluster = |problem: &Problem| problem.status == ExtraCode::WrongCluster.about().status;
+    error.cause().code() == Some(Code::LeaseNotFound) || error.cause().problem().is_some_and(is_other_cluster)
 }

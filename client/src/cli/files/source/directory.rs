@@ -4,7 +4,7 @@ use super::unfinished;
 use crate::cli::args::{FileFormat, Hazard};
 use crate::cli::files::exclude::Exclusions;
 use crate::cli::files::formats::{PLAIN_TEXT, Parsed, Warnings};
-use crate::cli::files::synced_directory::{STATE_DIRECTORY, is_reserved};
+use crate::cli::files::synced_directory::is_reserved;
 use crate::cli::files::value::json_item;
 use anyhow::{Context as _, ensure};
 use balsa_wire::base64;
@@ -94,7 +94,7 @@ fn contents_of(
     let target = entry.path().canonicalize()?;
     let target = target.strip_prefix(root).ok().filter(|target| target.iter().all(|part| part != ".git"));
     let target = target.context("it links out of the directory")?;
-    if !target.starts_with(STATE_DIRECTORY) {
+    if !is_reserved(&target.to_string_lossy()) {
         ensure!(!excluded.covers_name(&target.to_string_lossy()), "it links to an excluded file");
         if entry.path_is_symlink() {
             warn("this link is stored as a copy of its target");

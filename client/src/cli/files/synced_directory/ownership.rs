@@ -4,34 +4,64 @@
 //! their keys, and never changes the contents that a reader sees.
 
 use super::version::{SAVED, write_private};
-use super::{Directory, Files, STATE_DIRECTORY, has_contents, top_of};
+use super::{Directory, Files, has_contents};
 use anyhow::ensure;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use walkdir::WalkDir;
 
 /// The file that has the prefix of the last successful update.
-const PREFIX: &str = ".balsa/prefix";
+const PREFIX: &str = "..balsa/prefix";
+/// The folder for copies of the files that an update would otherwise destroy.
+const SAVED_DIRECTORY: &str = "..balsa/saved";
+
+/// The condition under which a directory of another prefix is taken over.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::cli) enum Switching {
+    Always,
+    IfNoFileIsDeleted,
+    Never,
+}
 
 impl Directory {
-    /// Fails if the directory has the files of another prefix. If that is unknown, returns the files that an
-    /// update would delete.
-    pub(in crate::cli) fn check_prefix(&self, prefix: &str, files: &Files) -> anyhow::Result<Vec<String>> {
-        let advice = "give each prefix its own directory, or pass --switch-prefix to replace the files";
-        if let Some(recorded) = self.recorded_prefix() {
-            ensure!(recorded == prefix, "it has the files of the prefix `{recorded}`; {advice}");
-            return Ok(Vec::new());
+    /// Fails if the directory has the files of another prefix, and may not switch. Otherwise, returns any
+    /// warning about the switch, with the names that it concerns.
+    pub(in crate::cli) fn check_prefix(
+        &self,
+        prefix: &str,
+        files: &Files,
+        switching: Switching,
+    ) -> anyhow::Result<Option<(Vec<String>, String)>> {
+        let recorded = self.recorded_prefix();
+        if switching == Switching::Always || recorded.as_deref() == Some(prefix) {
+            return Ok(None);
         }
 
-        // Balsa 0.5.0 recorded no prefix, so the names are the only evidence.
+        let advice = "give each prefix its own directory";
         let written = self.current.written();
-        let is_related = written.is_empty() || files.keys().any(|name| written.contains(Path::new(name)));
-        ensure!(is_related, "none of its synced files is a key of `{prefix}`; {advice}");
-
         let names = written.iter().map(|name| name.display().to_string());
-        Ok(names.filter(|name| !files.contains_key(name)).collect())
+        let deleted: Vec<String> = names.filter(|name| !files.contains_key(name)).collect();
+
+        if let Some(recorded) = recorded {
+            ensure!(
+                switching == Switching::IfNoFileIsDeleted && deleted.is_empty(),
+                "it has the files of the prefix `{recorded}`; {advice}, or pass --switch-prefix to replace the files"
+            );
+            let warning =
+                format!("the directory followed this prefix until now; if it is still in use, {advice}");
+            return Ok(Some((vec![recorded], warning)));
+        }
+
+        // Balsa 0.5.0 recorded no prefix, so these files may be another prefix's.
+        for name in deleted.iter().filter(|name| self.root.join(name).is_file()) {
+            self.save(Path::new(name))?;
+        }
+        let warning = format!(
+            "removing this file, which has no key; `{SAVED_DIRECTORY}` has a copy. If another prefix wrote it, {advice}"
+        );
+        Ok(Some((deleted, warning)))
     }
 
     pub(in crate::cli) fn record_prefix(&self, prefix: &str) -> anyhow::Result<()> {
@@ -46,115 +76,77 @@ impl Directory {
     /// of links. The next version overwrites such edits, so this saves copies of them, and returns their
     /// paths.
     pub(in crate::cli) fn adopt(&self, files: &Files) -> anyhow::Result<Vec<String>> {
-        let mut written = self.current.written();
-        let names = files.keys().map(Path::new).chain(written.iter().map(PathBuf::as_path));
-        let tops: BTreeSet<&Path> = names.map(top_of).collect();
+        let equals_key = |name: &Path| {
+            let value = name.to_str().and_then(|name| files.get(name));
+            value.is_some_and(|value| has_contents(&self.root.join(name), value, None))
+        };
+        let mut adopted: BTreeSet<PathBuf> = files.keys().map(PathBuf::from).collect();
+        adopted.retain(|name| self.is_real_file(name) && equals_key(name));
 
+        // A file that cannot be saved is reported by `skip_blocked`.
         let mut copies = Vec::new();
-        for top in tops {
-            if self.is_occupied(top) && self.is_adoptable(top, files, &written) {
-                // An entry that cannot be moved, such as a mount point, is reported by `skip_blocked`.
-                let Ok(copy) = self.save_edit(top, files) else { continue };
-                if self.move_into_current(top, &written).is_ok() {
-                    copies.extend(copy);
-                }
+        for name in self.current.written() {
+            let is_edited = self.is_real_file(&name) && !adopted.contains(&name);
+            if is_edited && let Ok(copy) = self.save(&name) {
+                copies.push(copy.display().to_string());
+                adopted.insert(name);
             }
         }
 
-        let foreign = self.current.foreign_files().map(|(name, _)| name);
-        let visible = foreign.filter(|name| !self.is_occupied(top_of(name)));
-        let identical: Vec<PathBuf> =
-            visible.filter(|name| equals_key(self.current.path(), name, files)).collect();
-        if !identical.is_empty() {
-            written.extend(identical);
-            self.current.set_written(&written)?;
-        }
+        self.take_over(&adopted)?;
         Ok(copies)
     }
 
     /// Removes the keys that would replace a foreign file, and returns the entries that are in their way.
     pub(in crate::cli) fn skip_blocked(&self, files: &mut Files) -> BTreeSet<String> {
-        let foreign: BTreeSet<PathBuf> = self.current.foreign_files().map(|(name, _)| name).collect();
-        let foreign_folders: BTreeSet<&Path> =
-            foreign.iter().flat_map(|name| name.ancestors().skip(1)).collect();
-
         let mut obstacles = BTreeSet::new();
         files.retain(|name, _| {
-            let name = Path::new(name);
-            let obstacle = if self.is_occupied(top_of(name)) {
-                Some(top_of(name))
-            } else if foreign_folders.contains(name) {
-                foreign.iter().map(PathBuf::as_path).find(|path| path.starts_with(name))
-            } else {
-                name.ancestors().find(|path| foreign.contains(*path))
-            };
-            obstacles.extend(obstacle.map(|path| path.display().to_string()));
+            let obstacle = self.obstacle_to(Path::new(name));
+            obstacles.extend(obstacle.iter().map(|path| path.display().to_string()));
             obstacle.is_none()
         });
         obstacles
+    }
+
+    /// Puts regular files into the current version, and leaves links in their place. A file that cannot be
+    /// replaced, such as a mount point, stays foreign.
+    pub(super) fn take_over(&self, names: &BTreeSet<PathBuf>) -> io::Result<()> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let mut written = self.current.written();
+        written.extend(names.iter().cloned());
+        self.current.set_written(&written)?;
+
+        // The files are durable and protected before any link leads to them.
+        let inserted: Vec<&PathBuf> =
+            names.iter().filter(|name| self.current.insert(name, &self.root.join(name)).is_ok()).collect();
+        self.current.finish(&self.root, None)?;
+        let linked: BTreeSet<&PathBuf> =
+            inserted.into_iter().filter(|name| self.link(name).is_ok()).collect();
+
+        for name in names.iter().filter(|name| !linked.contains(name)) {
+            let _ = fs::remove_file(self.current.path().join(name));
+            written.remove(name);
+        }
+        self.current.set_written(&written)
+    }
+
+    /// Creates the private folder for saved files, and returns its path.
+    pub(super) fn saved_directory(&self) -> io::Result<PathBuf> {
+        let path = self.root.join(SAVED_DIRECTORY);
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&path).map(|()| path)
     }
 
     fn recorded_prefix(&self) -> Option<String> {
         fs::read_to_string(self.root.join(PREFIX)).ok()
     }
 
-    /// Returns whether a top-level entry is or contains a file to own, or is a directory without files.
-    fn is_adoptable(&self, top: &Path, files: &Files, written: &BTreeSet<PathBuf>) -> bool {
-        let mut names = Vec::new();
-        for entry in WalkDir::new(self.root.join(top)).follow_root_links(false) {
-            match entry {
-                Ok(entry) if entry.file_type().is_dir() => {}
-                Ok(entry) if entry.file_type().is_file() => {
-                    names.extend(entry.path().strip_prefix(&self.root).map(Path::to_owned));
-                }
-                // A relative link would point elsewhere after the move.
-                _ => return false,
-            }
-        }
-        names.is_empty()
-            || names.iter().any(|name| written.contains(name) || equals_key(&self.root, name, files))
+    /// Copies a file into the state directory, and returns the copy's path.
+    fn save(&self, name: &Path) -> io::Result<PathBuf> {
+        let copy = self.saved_directory()?.join(name).with_added_extension(SAVED);
+        copy.parent().map_or(Ok(()), fs::create_dir_all)?;
+        write_private(&copy, &fs::read(self.root.join(name))?)?;
+        Ok(copy)
     }
-
-    /// Copies a top-level file into the state directory if it differs from its key, and returns the copy's
-    /// path.
-    fn save_edit(&self, top: &Path, files: &Files) -> io::Result<Option<String>> {
-        let path = self.root.join(top);
-        if path.is_dir() || equals_key(&self.root, top, files) {
-            return Ok(None);
-        }
-
-        let copy = self.root.join(STATE_DIRECTORY).join(top).with_added_extension(SAVED);
-        write_private(&copy, &fs::read(path)?)?;
-        Ok(Some(copy.display().to_string()))
-    }
-
-    /// Moves a top-level entry into the current version, and leaves a link in its place.
-    fn move_into_current(&self, top: &Path, written: &BTreeSet<PathBuf>) -> io::Result<()> {
-        let source = self.root.join(top);
-        let target = self.current.path().join(top);
-
-        // The entry hides the version's own files of that name, which make way for it.
-        for entry in WalkDir::new(&target).follow_root_links(false).contents_first(true).into_iter().flatten()
-        {
-            if entry.file_type().is_dir() {
-                fs::remove_dir(entry.path())?;
-            } else if entry.path().strip_prefix(self.current.path()).is_ok_and(|name| written.contains(name))
-            {
-                fs::remove_file(entry.path())?;
-            }
-        }
-
-        // With a hard link, which a directory cannot have, the name never disappears.
-        if fs::hard_link(&source, &target).is_err() {
-            fs::rename(&source, &target)?;
-        }
-        self.link(top).inspect_err(|_| drop(fs::rename(&target, &source)))
-    }
-}
-
-/// Returns whether `name` is a regular file below `root` with the value of its key.
-fn equals_key(root: &Path, name: &Path, files: &Files) -> bool {
-    let path = root.join(name);
-    let value = name.to_str().and_then(|name| files.get(name));
-    value.is_some_and(|value| !path.is_symlink() && has_contents(&path, value, None))
 }

@@ -4,7 +4,6 @@
 //! manifest is written first, so the next update cleans up after a crash at any point.
 
 use crate::file_access;
-use anyhow::ensure;
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
@@ -15,6 +14,8 @@ use walkdir::{DirEntry, WalkDir};
 
 /// The mode of the directories above a version's files. The synced directory's mode decides who reaches them.
 pub(super) const TRAVERSABLE: u32 = 0o755;
+/// The permissions of the group and of others to list and enter a directory.
+const READERS: u32 = 0o055;
 /// The extension of a saved local file, which keeps programs from loading it.
 pub(super) const SAVED: &str = "saved";
 const VERSION_PREFIX: &str = "version-";
@@ -33,6 +34,13 @@ pub(in crate::cli) fn has_contents(path: &Path, contents: &[u8], mode: Option<u3
             && mode.is_none_or(|mode| file.mode() & 0o777 == mode)
     };
     path.metadata().is_ok_and(is_similar) && fs::read(path).is_ok_and(|old| old == contents)
+}
+
+/// Returns the mode of a folder for files of the given mode. Whoever may read the files may also list and enter
+/// the folder.
+pub(super) fn folder_mode(file_mode: u32) -> u32 {
+    let readers = file_mode & 0o044;
+    0o700 | readers | (readers >> 2)
 }
 
 impl Version {
@@ -56,6 +64,13 @@ impl Version {
         Ok(versions)
     }
 
+    /// Returns the version that a link in a state directory points to.
+    pub(super) fn linked(link: &Path) -> io::Result<Option<Version>> {
+        let (Ok(target), Some(state)) = (link.read_link(), link.parent()) else { return Ok(None) };
+        let versions = Version::list(state)?;
+        Ok(versions.into_iter().find(|version| version.link_target() == target && version.path().is_dir()))
+    }
+
     pub(super) fn path(&self) -> &Path {
         &self.0
     }
@@ -74,11 +89,6 @@ impl Version {
         write_private(&self.home().join(MANIFEST), &serde_json::to_vec(names)?)
     }
 
-    pub(super) fn foreign_files(&self) -> impl Iterator<Item = (PathBuf, DirEntry)> {
-        let written = self.written();
-        self.entries().filter(move |(name, entry)| !entry.file_type().is_dir() && !written.contains(name))
-    }
-
     /// Returns whether another version has a regular file with the same name, contents and mode.
     pub(super) fn has_same_file(&self, other: &Version, name: &Path) -> bool {
         let own = self.0.join(name);
@@ -87,81 +97,65 @@ impl Version {
         !other.is_symlink() && fs::read(own).is_ok_and(|contents| has_contents(&other, &contents, mode))
     }
 
-    /// Writes a file without syncing it. It inherits the permissions that it has in the `old` version.
+    /// Writes a file without syncing it. It inherits the permissions of the file `old`, if that exists.
     pub(super) fn write(
         &self,
         name: &Path,
         contents: &[u8],
-        old: &Version,
+        old: &Path,
         mode: Option<u32>,
     ) -> io::Result<()> {
         let path = self.prepare(name)?;
         let mut file = File::options().write(true).create_new(true).mode(mode.unwrap_or(0o666)).open(path)?;
 
-        copy_access(&old.0.join(name), &file)?;
+        copy_access(old, &file)?;
         if let Some(mode) = mode {
             file.set_permissions(Permissions::from_mode(mode))?;
         }
         file.write_all(contents)
     }
 
-    /// Gives a new version exactly the files and empty directories that others have added to the `old` one.
-    pub(super) fn carry_foreign_files(&self, old: &Version) -> anyhow::Result<()> {
-        let written = self.written();
-        self.remove_files(|name| !written.contains(name));
+    /// Adds an existing file, or replaces the version's own with it.
+    pub(super) fn insert(&self, name: &Path, source: &Path) -> io::Result<()> {
+        let path = self.prepare(name)?;
+        let _ = fs::remove_file(&path);
 
-        for (name, entry) in old.foreign_files() {
-            // Linux may deny a link to another user's file, which is then moved after the swap.
-            if let Err(error) = self.prepare(&name).and_then(|path| fs::hard_link(entry.path(), path)) {
-                ensure!(
-                    matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound),
-                    "cannot keep the local file `{}`: {error}",
-                    name.display()
-                );
-            }
+        // A hard link is impossible across mounts, and Linux may deny one to another user's file.
+        if fs::hard_link(source, &path).is_err() {
+            self.write(name, &fs::read(source)?, source, None)?;
         }
-
-        for (name, entry) in old.entries().filter(|(_, entry)| entry.file_type().is_dir()) {
-            let is_replaced = name.ancestors().any(|path| written.contains(path));
-            if !is_replaced && entry.path().read_dir()?.next().is_none() {
-                fs::create_dir_all(self.0.join(&name))?;
-            }
-        }
-        Ok(())
+        File::open(path)?.sync_all()
     }
 
-    /// Sets the permissions of a new version's directories, and syncs them.
-    pub(super) fn finish(&self, old: &Version, mode: Option<u32>) -> io::Result<()> {
+    /// Sets the permissions of the version's directories, and syncs them. `mode` is that of the files.
+    pub(super) fn finish(&self, root: &Path, mode: Option<u32>) -> io::Result<()> {
         for (name, entry) in self.entries().filter(|(_, entry)| entry.file_type().is_dir()) {
-            let directory = File::open(entry.path())?;
-            if old != self {
-                copy_access(&old.0.join(name), &directory)?;
-            }
             if entry.depth() == 0 {
                 set_directory_mode(entry.path(), TRAVERSABLE)?;
+            } else if root.join(&name).is_dir() {
+                follow_folder(&root.join(name), entry.path())?;
             } else if let Some(mode) = mode {
-                // Whoever may read the files may also list and enter their directories.
-                let readers = mode & 0o044;
-                set_directory_mode(entry.path(), 0o700 | readers | (readers >> 2))?;
+                set_directory_mode(entry.path(), folder_mode(mode))?;
             }
-            directory.sync_all()?;
+            File::open(entry.path())?.sync_all()?;
         }
 
         set_directory_mode(self.home(), TRAVERSABLE)?;
         File::open(self.home())?.sync_all()
     }
 
-    /// Moves the foreign files that the successor lacks, such as those that were written during the swap.
-    pub(super) fn hand_over_foreign_files(&self, successor: &Version) {
-        let modified = |path: &Path| path.symlink_metadata().and_then(|file| file.modified()).ok();
-        let taken = successor.written();
-
-        for (name, entry) in self.foreign_files() {
-            if !taken.contains(&name) && modified(entry.path()) > modified(&successor.0.join(&name)) {
-                // After a failure, the file stays in this version.
-                let _ = successor.prepare(&name).and_then(|path| fs::rename(entry.path(), path));
+    /// Applies any changes of the permissions of the folders below `root` to the version's directories.
+    pub(super) fn follow_folders(&self, root: &Path) -> io::Result<()> {
+        let access = |folder: fs::Metadata| (folder.uid(), folder.gid(), folder.mode() & READERS);
+        for (name, entry) in
+            self.entries().filter(|(_, entry)| entry.file_type().is_dir() && entry.depth() > 0)
+        {
+            let folder = root.join(name);
+            if folder.is_dir() && access(folder.metadata()?) != access(entry.metadata()?) {
+                follow_folder(&folder, entry.path())?;
             }
         }
+        Ok(())
     }
 
     /// Removes some files, and all empty subdirectories. Errors are ignored: the next update tries again.
@@ -178,11 +172,14 @@ impl Version {
     /// Deletes as much of the version as the invariant allows, and marks the other files as [`SAVED`].
     pub(super) fn delete(&self) {
         let written = self.written();
-        let is_carried =
+        let has_other_link =
             |name: &Path| self.0.join(name).symlink_metadata().is_ok_and(|file| file.nlink() > 1);
-        self.remove_files(|name| written.contains(name) || is_carried(name));
+        self.remove_files(|name| written.contains(name) || has_other_link(name));
 
-        for (name, entry) in self.foreign_files() {
+        // A program that has resolved a link may have written beside its target.
+        let others =
+            self.entries().filter(|(name, entry)| !entry.file_type().is_dir() && !written.contains(name));
+        for (name, entry) in others {
             let saved = entry.path().with_added_extension(SAVED);
             if name.extension().is_none_or(|extension| extension != SAVED) && !saved.exists() {
                 let _ = fs::rename(entry.path(), saved);
@@ -226,6 +223,13 @@ pub(super) fn write_private(path: &Path, contents: &[u8]) -> io::Result<()> {
 /// Sets a directory's permissions. It keeps its setgid bit, by which a Pod's `fsGroup` reaches the files.
 pub(super) fn set_directory_mode(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(path.metadata()?.mode() & 0o2000 | mode))
+}
+
+/// Lets the same users into a version's directory as into its folder, past which its files could otherwise be
+/// read. Only the owner writes it.
+fn follow_folder(folder: &Path, directory: &Path) -> io::Result<()> {
+    copy_access(folder, &File::open(directory)?)?;
+    set_directory_mode(directory, directory.metadata()?.mode() & READERS | 0o700)
 }
 
 /// Gives a file or directory the owner, group, mode and ACL of its predecessor, if it has one.

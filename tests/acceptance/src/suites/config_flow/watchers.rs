@@ -22,6 +22,8 @@ struct Watcher {
     program: &'static str,
     /// The URL that lists the loaded routes or targets.
     url: String,
+    /// The subfolder to which the program is limited, or the empty string.
+    folder: &'static str,
     _process: Child,
 }
 
@@ -34,7 +36,7 @@ pub(super) async fn follow(lab: &Lab<'_>) -> Outcome<u64> {
     ensure(code == 0, || said)?;
 
     let _sync = lab.command(SYNC)?.stderr(Stdio::null()).spawn().context("start sync")?;
-    let watchers = [Watcher::traefik(lab)?, Watcher::prometheus(lab)?];
+    let watchers = [Watcher::traefik(lab, "")?, Watcher::traefik(lab, "sub/")?, Watcher::prometheus(lab)?];
     let mut random = Random::new(3);
 
     for change in 1..=CHANGES {
@@ -54,7 +56,7 @@ pub(super) async fn follow(lab: &Lab<'_>) -> Outcome<u64> {
     }
 
     // A program that starts now must not find an earlier version either.
-    for watcher in watchers.iter().chain([&Watcher::traefik(lab)?]) {
+    for watcher in watchers.iter().chain([&Watcher::traefik(lab, "")?]) {
         watcher.wait_for(lab, &services).await?;
     }
     Ok(CHANGES)
@@ -75,14 +77,15 @@ async fn apply(lab: &Lab<'_>, services: &Services) -> Outcome<()> {
 }
 
 impl Watcher {
-    fn traefik(lab: &Lab<'_>) -> Outcome<Watcher> {
+    fn traefik(lab: &Lab<'_>, folder: &'static str) -> Outcome<Watcher> {
         let address = format!("127.0.0.1:{}", ports::free()?);
         let flags = format!(
             "--global.checkNewVersion=false --api.insecure --entrypoints.traefik.address={address} \
-             --entrypoints.web.address=127.0.0.1:0 --providers.file.directory=watched \
+             --entrypoints.web.address=127.0.0.1:0 --providers.file.directory=watched/{folder} \
              --providers.providersThrottleDuration=100ms"
         );
-        Watcher::start(lab, "traefik", &flags, format!("http://{address}/api/http/routers"))
+        let watcher = Watcher::start(lab, "traefik", &flags, format!("http://{address}/api/http/routers"))?;
+        Ok(Watcher { folder, ..watcher })
     }
 
     fn prometheus(lab: &Lab<'_>) -> Outcome<Watcher> {
@@ -104,12 +107,13 @@ impl Watcher {
         let mut command = Command::new(program);
         command.args(flags.split(' ')).current_dir(lab.work).stdout(Stdio::null()).stderr(Stdio::null());
         let process = command.kill_on_drop(true).spawn().context(format!("start {program}"))?;
-        Ok(Watcher { program, url, _process: process })
+        Ok(Watcher { program, url, folder: "", _process: process })
     }
 
     /// Waits until the program has loaded exactly these services.
     async fn wait_for(&self, lab: &Lab<'_>, services: &Services) -> Outcome<()> {
-        let expected: BTreeSet<&str> = services.values().map(String::as_str).collect();
+        let visible = services.iter().filter(|(file, _)| file.starts_with(self.folder));
+        let expected: BTreeSet<&str> = visible.map(|(_, name)| name.as_str()).collect();
         let request = format!("curl -fsS --noproxy '*' {}", self.url);
 
         eventually(&format!("{} to load {expected:?}", self.program), WAIT_TIMEOUT, async || {
