@@ -29,6 +29,7 @@ use balsa_store::command::{self, Compact, Operation};
 use budget::Budget;
 use bytes::Bytes;
 use catch_up::CatchUp;
+use std::collections::{BTreeMap, BTreeSet};
 use throttle::Throttle;
 use undos::Undos;
 
@@ -55,6 +56,10 @@ pub(crate) struct Storage {
     compacting: Option<Index>,
     next_recount_ms: u64,
     catch_up: CatchUp,
+    /// As leader, the other members' match indexes at the last measurement.
+    matched: BTreeMap<NodeId, Index>,
+    /// The members that had acknowledged entries since the measurement before that.
+    advancing: BTreeSet<NodeId>,
 }
 
 /// The reason why the leader does not propose a write.
@@ -133,6 +138,7 @@ impl<T: Tickets> Engine<T> {
             self.report_low_disk(is_low, space.free_bytes);
         }
 
+        self.note_progress();
         self.update_budget();
         self.review_throttle();
         self.review_catch_up();
@@ -183,7 +189,13 @@ impl<T: Tickets> Engine<T> {
             // A new leader sees a member's lag only after some seconds, so the member's own report counts too.
             let lacks_space = report.has_discarded_store || report.shortfall.is_some();
             let needs_snapshot = lacks_space || self.snapshots_out.contains(id);
-            Some(budget::MemberDisk { id, report, is_behind: needs_snapshot || self.is_behind(id) })
+            let is_behind = needs_snapshot || self.is_behind(id);
+            Some(budget::MemberDisk {
+                id,
+                report,
+                is_behind,
+                is_advancing: self.storage.advancing.contains(&id),
+            })
         });
 
         self.storage.budget = Budget::new(self.config.quota_bytes, disks.collect(), self.raft.membership());
@@ -310,6 +322,15 @@ impl<T: Tickets> Engine<T> {
             tracing::info!(node = %self.config.id, free_bytes, "the disk has enough free space again");
         }
         self.introduce_to_all();
+    }
+
+    fn note_progress(&mut self) {
+        let peers = self.other_members().into_iter().filter_map(|id| self.raft.peer_status(id));
+        let matched: BTreeMap<NodeId, Index> = peers.map(|peer| (peer.id, peer.matched)).collect();
+
+        let before = std::mem::replace(&mut self.storage.matched, matched);
+        let has_advanced = |id: &&NodeId| self.storage.matched.get(id) > before.get(id);
+        self.storage.advancing = before.keys().filter(has_advanced).copied().collect();
     }
 
     /// Returns whether a member is this node, or has been heard recently.

@@ -24,6 +24,8 @@ pub(super) struct MemberDisk {
     pub(super) report: SpaceReport,
     /// Whether the member lacks entries, and so is in no quorum for now.
     pub(super) is_behind: bool,
+    /// Whether the member is acknowledging entries.
+    pub(super) is_advancing: bool,
 }
 
 /// The limits of the store. The default value has none.
@@ -72,10 +74,13 @@ impl Budget {
     }
 
     /// Returns how much can be written before garbage must have left the disks of a quorum, and those of the
-    /// lagging members that can hold `data_bytes`. Such a member would otherwise never catch up.
+    /// lagging members that can hold `data_bytes`. Such a member would otherwise never catch up. One that is stuck
+    /// does not count, or it would stop the writes.
     pub(super) fn room_bytes(&self, data_bytes: u64) -> u64 {
-        let lagging =
-            self.disks.iter().filter(|disk| disk.is_behind && disk.report.capacity_bytes >= data_bytes);
+        let lagging = self
+            .disks
+            .iter()
+            .filter(|disk| disk.is_behind && disk.is_advancing && disk.report.capacity_bytes >= data_bytes);
         lagging.map(|disk| disk.report.room_bytes).chain(self.quorum_room_bytes).min().unwrap_or(u64::MAX)
     }
 
