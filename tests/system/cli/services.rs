@@ -216,8 +216,8 @@ async fn a_server_gets_one_signal_and_stops_its_own_workers() -> Outcome<()> {
         for wrapper in './server; true' './server & trap "kill $!" TERM; wait; wait' 'trap : TERM; ./server; true'; do
           stop exec a/ --restart -- sh -c "$wrapper"
         done
-        DRAIN=3 stop exec a/ --restart -- sh -c './server & trap "kill $!" TERM; wait; wait'
-        stop exec a/ --restart --kill-after 8s -- sh -c './server & trap : TERM; wait; wait'
+        DRAIN=4 stop exec a/ --restart --kill-after 7s -- sh -c './server & trap "kill $!" TERM; wait; wait'
+        stop exec a/ --restart --kill-after 4s -- sh -c './server & trap : TERM; wait; wait'
         stop lock l -- ./server; stop exec a/ --restart --kill-mode group -- ./server"#;
     let (printed, _) = scenario(&format!("{SERVER}\n{script}")).await?;
     assert_eq!(printed, "1 finished\n".repeat(8) + &"1 killed\n".repeat(2));
@@ -235,6 +235,27 @@ while True: signal.pause()'
         for signal in QUIT HUP TTIN; do kill -s $signal $!; await "grep -q $signal got"; done
         $balsa get -r k; kill -9 $!"#;
     assert_eq!(scenario(script).await?.0, "v\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_declared_stop_signal_deregisters_restarts_and_replaces_sigterm() -> Outcome<()> {
+    let script = r#"service='import os, signal, subprocess, sys
+signal.pthread_sigmask(signal.SIG_BLOCK, stops := {signal.SIGQUIT, signal.SIGTERM, signal.SIGWINCH})
+open("pid", "w").write("1")
+print(signal.sigwait(stops).name, flush=True)
+subprocess.run(sys.argv[1:])'
+        start() { rm -f pid; $balsa "$@" 2>notes & await '[ -s pid ]'; }
+        for sent in QUIT TERM; do
+          start register k v --stop-signal quit --drain 0s -- python3 -c "$service" $balsa get -r k --default absent
+          await 'grep -q registered notes'; kill -s $sent $!; wait $!
+        done
+
+        # The first change restarts the command. The second comes while it stops, and does not.
+        $balsa put a/x 1 >&2
+        start exec a/ --restart --splay 0s --stop-signal SIGWINCH -- python3 -c "$service" sh -c "[ \$X = 1 ] || $balsa put a/x 3 >&2"
+        rm pid; $balsa put a/x 2 >&2; await '[ -s pid ]'; kill -s WINCH $!; wait $!"#;
+    assert_eq!(scenario(script).await?.0, "SIGQUIT\nabsent\n".repeat(2) + &"SIGWINCH\n".repeat(2));
     Ok(())
 }
 

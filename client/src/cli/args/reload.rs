@@ -1,4 +1,4 @@
-//! Parsers for the reload flags of `balsa sync`.
+//! Parsers for the flags that name a signal, or the URL of a reload.
 
 use reqwest::Url;
 use rustix::process::Signal;
@@ -10,14 +10,23 @@ pub(in crate::cli) const RELOAD_SIGNALS: [(&str, Signal); 3] =
 const STOP_SIGNALS: [(&str, Signal); 3] =
     [("INT", Signal::INT), ("QUIT", Signal::QUIT), ("TERM", Signal::TERM)];
 
-/// Parses a signal's name as `kill` accepts it, such as `HUP`, `-hup` or `SIGHUP`, or its number.
 pub(super) fn parse_signal(text: &str) -> Result<Signal, String> {
+    find_signal(text, &[]).ok_or_else(|| "use HUP, USR1, USR2, INT, QUIT or TERM".to_owned())
+}
+
+/// Also accepts SIGWINCH, which stops Apache's httpd.
+pub(super) fn parse_stop_signal(text: &str) -> Result<Signal, String> {
+    find_signal(text, &[("WINCH", Signal::WINCH)])
+        .ok_or_else(|| "use TERM, INT, QUIT, HUP, USR1, USR2 or WINCH".to_owned())
+}
+
+/// Finds a signal by its name as `kill` accepts it, such as `HUP`, `-hup` or `SIGHUP`, or by its number.
+fn find_signal(text: &str, more: &[(&str, Signal)]) -> Option<Signal> {
     let text = text.trim().trim_start_matches('-').to_ascii_uppercase();
-    let is_meant = |(name, signal): &(&str, Signal)| {
+    let is_meant = |(name, signal): &&(&str, Signal)| {
         *name == text.trim_start_matches("SIG") || text.parse() == Ok(signal.as_raw())
     };
-    let found = RELOAD_SIGNALS.into_iter().chain(STOP_SIGNALS).find(is_meant);
-    found.map(|(_, signal)| signal).ok_or_else(|| "use HUP, USR1, USR2, INT, QUIT or TERM".to_owned())
+    RELOAD_SIGNALS.iter().chain(&STOP_SIGNALS).chain(more).find(is_meant).map(|(_, signal)| *signal)
 }
 
 pub(super) fn parse_url(text: &str) -> Result<Url, String> {

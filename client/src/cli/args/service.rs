@@ -2,8 +2,10 @@
 
 use super::duration::{duration, lock_wait, wait};
 use super::prefix;
+use super::reload::parse_stop_signal;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args as ClapArgs, ValueEnum};
+use rustix::process::Signal;
 use std::ffi::OsString;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -79,6 +81,9 @@ pub struct ServiceArgs {
     /// The processes that get a stop signal
     #[arg(long, default_value = "mixed", value_name = "MODE")]
     pub kill_mode: KillMode,
+    /// The signal that stops the command gracefully, as in Docker's STOPSIGNAL; it replaces SIGTERM
+    #[arg(long, value_parser = parse_stop_signal, value_name = "SIGNAL")]
+    pub stop_signal: Option<Signal>,
     /// Let the command inherit Balsa's token and context
     #[arg(long)]
     pub pass_credentials: bool,

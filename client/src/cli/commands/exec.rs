@@ -14,6 +14,7 @@ use crate::cli::process::signals::Signals;
 use crate::cli::requests::keys;
 use cache::Cache;
 use environment::{Environment, Folder};
+use rustix::process::Signal;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::sync::Arc;
@@ -41,7 +42,7 @@ pub(super) async fn run(client: &Client, output: &Output, args: &ExecArgs) -> Re
     }
 
     let cached = exec.cache.as_ref().and_then(|cache| Environment::new(cache.load().ok()?, args).ok());
-    let mut signals = Signals::for_service()?;
+    let mut signals = Signals::for_service(args.service.stop_signal)?;
     let environment = tokio::select! {
         environment = exec.first_environment() => environment?,
         signal = signals.stopped() => return Ok(by_signal(signal)),
@@ -152,7 +153,7 @@ impl Exec<'_> {
             Interruption::Stop(signal) => service.process.forward(*signal),
             Interruption::Done(_) => {
                 self.output.note("the keys have changed; restarting the command");
-                service.process.terminate();
+                service.process.stop_with(self.args.service.stop_signal.unwrap_or(Signal::TERM));
             }
         }
 

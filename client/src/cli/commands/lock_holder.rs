@@ -210,9 +210,9 @@ impl Holder<'_> {
                 biased;
                 () = lock.ends_within(margin) => {
                     // Once the lock is lost, the next holder may start.
-                    running.set_kill_mode(self.flags.kill_mode, margin);
+                    running.set_kill_mode(self.flags.kill_mode, margin / 2);
                     running.terminate();
-                    running.finish(signals, async { drop(timeout(margin, lock.lost()).await) }).await?;
+                    running.finish(signals, margin, async { drop(timeout(margin, lock.lost()).await) }).await?;
                     return lost(", so the command was stopped");
                 }
                 status = running.wait() => {
@@ -259,8 +259,7 @@ impl Holder<'_> {
         lock: &Lock,
         signals: &mut Signals,
     ) -> Result<ExitStatus, CliError> {
-        let deadline = async { drop(timeout(self.flags.kill_after, lock.lost()).await) };
-        let (status, was_killed) = running.finish(signals, deadline).await?;
+        let (status, was_killed) = running.finish(signals, self.flags.kill_after, lock.lost()).await?;
         if was_killed && !lock.is_lost() {
             self.output
                 .note("the command did not stop in time, so it was killed; --kill-after gives it longer");

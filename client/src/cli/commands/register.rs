@@ -24,7 +24,7 @@ const DELETION_WAIT: Duration = Duration::from_secs(1);
 /// Runs the command, and returns its exit code.
 pub(super) async fn run(client: &Client, output: &Output, args: &RegisterArgs) -> Result<u8, CliError> {
     let mut registration = Registration::new(client, output, args)?;
-    let mut signals = Signals::for_service()?;
+    let mut signals = Signals::for_service(args.service.stop_signal)?;
     let mut service = Service::start(service::command(&args.service), &args.service, &mut signals)?;
 
     let (health, is_healthy) = watch::channel(args.check.is_none());

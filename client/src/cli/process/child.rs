@@ -12,9 +12,11 @@ use crate::cli::connection;
 use crate::cli::error::CliError;
 use rustix::process::{self, Pid, Signal};
 use std::os::unix::process::ExitStatusExt;
+use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tokio::process::{Child, Command};
+use tokio::time::sleep;
 
 /// The environment variable that passes the fencing token to the child command.
 pub(in crate::cli) const TOKEN_VARIABLE: &str = "BALSA_LOCK_TOKEN";
@@ -32,7 +34,7 @@ pub(in crate::cli) struct ChildProcess {
     pid: Pid,
     has_group: bool,
     kill_mode: KillMode,
-    /// The time that the command has to stop, of which a shell gets a part to pass a signal on.
+    /// The time that a shell has to stop its background jobs.
     stop_time: Duration,
     /// Present once the command alone has had a stop signal.
     descendants: Option<Descendants>,
@@ -117,6 +119,7 @@ impl ChildProcess {
     /// print its threads.
     pub(in crate::cli) fn decides_about(&self, received: Received) -> bool {
         received.is(Signal::QUIT)
+            && !received.is_declared_stop
             && !self.reaches_group(received)
             && !is_stopped_by_quit(self.pid.as_raw_pid())
     }
@@ -167,19 +170,27 @@ impl ChildProcess {
 
     /// Stops the command with SIGTERM, unless it has had that.
     pub(in crate::cli) fn terminate(&mut self) {
-        if !std::mem::replace(&mut self.was_terminated, true) {
-            self.ask_to_stop(Signal::TERM.as_raw(), self.kill_mode == KillMode::Group);
+        if !self.was_terminated {
+            self.stop_with(Signal::TERM);
         }
     }
 
+    /// Stops the command with the signal that its user has declared for that.
+    pub(in crate::cli) fn stop_with(&mut self, signal: Signal) {
+        self.was_terminated |= signal == Signal::TERM;
+        self.ask_to_stop(signal.as_raw(), self.kill_mode == KillMode::Group);
+    }
+
     /// Waits until the command and its descendants have exited, and forwards signals meanwhile. Kills them
-    /// when `kill_deadline` resolves, and then also returns `true`.
+    /// after `time_limit`, or as soon as `cut_off` resolves, and then also returns `true`.
     pub(in crate::cli) async fn finish(
         &mut self,
         signals: &mut Signals,
-        kill_deadline: impl Future<Output = ()>,
+        time_limit: Duration,
+        cut_off: impl Future<Output = ()>,
     ) -> Result<(ExitStatus, bool), CliError> {
-        let mut kill_deadline = std::pin::pin!(kill_deadline);
+        let mut cut_off = pin!(cut_off);
+        let mut limit = pin!(sleep(time_limit));
         let mut exited = None;
         loop {
             match exited {
@@ -192,12 +203,20 @@ impl ChildProcess {
                 descendants.signal_next(exited.is_some());
             }
 
+            if limit.is_elapsed() {
+                match self.descendants.as_ref().and_then(Descendants::last_chance) {
+                    Some(rest) => limit.set(sleep(rest)),
+                    None => break,
+                }
+            }
+
             let is_polling = exited.is_some() || self.descendants.is_some();
             tokio::select! {
                 status = self.wait(), if exited.is_none() => exited = Some(status?),
-                () = tokio::time::sleep(POLL_INTERVAL), if is_polling => {}
+                () = sleep(POLL_INTERVAL), if is_polling => {}
                 received = signals.recv() => self.forward(received),
-                () = &mut kill_deadline => break,
+                () = &mut limit => {}
+                () = &mut cut_off => break,
             }
         }
 
@@ -212,7 +231,7 @@ impl ChildProcess {
 
     /// Returns whether a signal goes to all descendants at once, as a terminal's would without this process.
     fn reaches_group(&self, received: Received) -> bool {
-        self.kill_mode == KillMode::Group || received.is_from_terminal || received.is(Signal::HUP)
+        self.kill_mode == KillMode::Group || received.is_from_terminal || received.is_hangup()
     }
 
     fn ask_to_stop(&mut self, signal: i32, to_group: bool) {

@@ -3,7 +3,7 @@
 //! A server stops its own workers, so each process is left to its parent for as long as that runs. A shell is
 //! the exception: it runs no trap while it waits for a foreground program, so that program gets the signal too.
 //! A trap usually passes the signal on to background jobs, and a second one would abort many servers. So those
-//! get it only when half of their time is over.
+//! get it only when their time is over, in place of SIGKILL.
 
 use super::table::{Process, is_background_job, is_shell, processes};
 use rustix::process::Signal;
@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 /// The time that a shell has to pass a signal on to a program that seems to be in the foreground.
 const FOREGROUND_DELAY: Duration = Duration::from_secs(2);
+/// The longest time that background jobs get to stop, once their shell has failed to stop them.
+const LAST_CHANCE: Duration = Duration::from_secs(5);
 
 /// The descendants of a command that has its own process group, and is stopping.
 pub(super) struct Descendants {
@@ -21,7 +23,9 @@ pub(super) struct Descendants {
     /// The last signal that each process has had.
     signalled: BTreeMap<i32, i32>,
     began: Instant,
-    background_delay: Duration,
+    time_limit: Duration,
+    /// When the first background job was signalled.
+    jobs_signalled_at: Option<Instant>,
 }
 
 impl Descendants {
@@ -32,14 +36,15 @@ impl Descendants {
             initial: members(group).iter().map(|process| process.pid.as_raw_pid()).collect(),
             signalled: BTreeMap::from([(group, signal)]),
             began: Instant::now(),
-            background_delay: time_limit / 2,
+            time_limit,
+            jobs_signalled_at: None,
         }
     }
 
     /// Signals the processes that are due. Call this repeatedly until the group is gone.
     pub(super) fn signal_next(&mut self, has_leader_exited: bool) {
-        let are_shells_due = self.began.elapsed() >= FOREGROUND_DELAY.min(self.background_delay);
-        let are_jobs_due = self.began.elapsed() >= self.background_delay;
+        let are_shells_due = self.began.elapsed() >= FOREGROUND_DELAY.min(self.time_limit / 2);
+        let are_jobs_due = self.began.elapsed() >= self.time_limit;
         if !has_leader_exited && !are_shells_due {
             return;
         }
@@ -60,12 +65,21 @@ impl Descendants {
             } else if are_shells_due
                 && self.initial.contains(&pid)
                 && is_shell(process.parent)
-                && (are_jobs_due || !is_background_job(pid, process.parent))
-                && let Some(signal) = self.signalled.get(&process.parent)
+                && let Some(&signal) = self.signalled.get(&process.parent)
             {
-                self.send(pid, *signal);
+                if !is_background_job(pid, process.parent) {
+                    self.send(pid, signal);
+                } else if are_jobs_due {
+                    self.jobs_signalled_at.get_or_insert_with(Instant::now);
+                    self.send(pid, signal);
+                }
             }
         }
+    }
+
+    /// Returns the time that is left to the background jobs that were signalled at the time limit.
+    pub(super) fn last_chance(&self) -> Option<Duration> {
+        LAST_CHANCE.min(self.time_limit).checked_sub(self.jobs_signalled_at?.elapsed())
     }
 
     fn send(&mut self, target: i32, signal: i32) {

@@ -7,6 +7,7 @@ use crate::cli::connection;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 use std::fs::File;
+use std::future::pending;
 use std::path::Path;
 use std::pin::pin;
 use std::process::{Command, Stdio};
@@ -106,7 +107,7 @@ impl<'a> Service<'a> {
 
     /// Waits until the service and its descendants have exited or were killed, and returns its exit code.
     pub(in crate::cli) async fn finish(&mut self, output: &Output) -> Result<u8, CliError> {
-        let (status, was_killed) = self.process.finish(self.signals, sleep(self.kill_after)).await?;
+        let (status, was_killed) = self.process.finish(self.signals, self.kill_after, pending()).await?;
         if was_killed {
             output.note("the command did not stop in time, so it was killed; --kill-after gives it longer");
             sleep(KILL_PAUSE).await;

@@ -21,6 +21,8 @@ pub(in crate::cli) struct Signals {
     listeners: Vec<(i32, unix::Signal)>,
     /// The signals that this process was started to ignore, but listens for.
     ignored: Vec<Signal>,
+    /// The signal that the user has declared as the one that stops the child.
+    stop: Option<Signal>,
     had_terminal: bool,
     was_received: bool,
 }
@@ -31,6 +33,8 @@ pub(in crate::cli) struct Received {
     pub(in crate::cli) number: i32,
     /// Whether a key such as Ctrl-C sent it to all processes in the foreground.
     pub(in crate::cli) is_from_terminal: bool,
+    /// Whether it is the signal that `--stop-signal` names.
+    pub(in crate::cli) is_declared_stop: bool,
     is_terminal_gone: bool,
 }
 
@@ -39,10 +43,14 @@ impl Received {
         self.number == signal.as_raw()
     }
 
-    /// Returns whether the signal means "stop". SIGHUP does so only if the terminal is gone, and otherwise
-    /// means "reload".
+    /// Returns whether the signal means "stop".
     pub(in crate::cli) fn asks_to_stop(self) -> bool {
-        is_among(self.number, &STOPS) || self.is(Signal::HUP) && self.is_terminal_gone
+        is_among(self.number, &STOPS) || self.is_declared_stop || self.is_hangup()
+    }
+
+    /// Returns whether the signal reports that the terminal is gone. Any other SIGHUP means "reload".
+    pub(in crate::cli) fn is_hangup(self) -> bool {
+        self.is(Signal::HUP) && self.is_terminal_gone
     }
 
     /// Returns whether the signal ends a process that has no handler for it.
@@ -70,8 +78,8 @@ impl Signals {
     }
 
     /// Like [`Signals::for_child`], but also catches the signals that would suspend this process, and those that
-    /// it was started to ignore. The service may have handlers for them.
-    pub(in crate::cli) fn for_service() -> Result<Signals, CliError> {
+    /// it was started to ignore. The service may have handlers for them. SIGTERM arrives as `stop`, if that is given.
+    pub(in crate::cli) fn for_service(stop: Option<Signal>) -> Result<Signals, CliError> {
         let catchable =
             (1..=NUMBER_MAX).filter(|number| !is_among(*number, &OWN) && !is_among(*number, &STOPS));
         let ignored =
@@ -86,7 +94,7 @@ impl Signals {
                     .extend(unix::signal(SignalKind::from_raw(number)).map(|listener| (number, listener)));
             }
         }
-        Ok(Signals { ignored, ..signals })
+        Ok(Signals { ignored, stop, ..signals })
     }
 
     /// Makes a command start with the signals ignored that this process started with, as under `nohup`.
@@ -111,7 +119,13 @@ impl Signals {
                 Err(_) => {}
             }
         }
-        Ok(Signals { listeners, ignored: Vec::new(), had_terminal: has_terminal(), was_received: false })
+        Ok(Signals {
+            listeners,
+            ignored: Vec::new(),
+            stop: None,
+            had_terminal: has_terminal(),
+            was_received: false,
+        })
     }
 
     /// Awaits one step of a longer operation, so that its outcome can be reported. Only a second signal
@@ -146,7 +160,16 @@ impl Signals {
         let number = number.await;
 
         let is_terminal_gone = self.had_terminal && !has_terminal() && !self.ignored.contains(&Signal::HUP);
-        Received { number, is_from_terminal: balsa_sys::was_from_terminal(number), is_terminal_gone }
+        let is_from_terminal = balsa_sys::was_from_terminal(number);
+
+        // A terminal sends SIGWINCH when it is resized.
+        let declared = self.stop.filter(|stop| is_among(number, &[Signal::TERM, *stop]) && !is_from_terminal);
+        Received {
+            number: declared.map_or(number, Signal::as_raw),
+            is_from_terminal,
+            is_declared_stop: declared.is_some(),
+            is_terminal_gone,
+        }
     }
 
     /// Waits for a signal that means "stop", and drops all others.

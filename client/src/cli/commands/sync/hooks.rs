@@ -11,6 +11,7 @@ use balsa_wire::duration::format_ms;
 use rustix::process::{Pid, Signal};
 use std::ffi::OsString;
 use std::fs::{File, Permissions};
+use std::future::pending;
 use std::io::{self, IsTerminal as _, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -18,7 +19,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 use tempfile::TempPath;
 use tokio::process::Command;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// The running time of the first warning about a slow command. The next ones follow each time that it has
 /// doubled.
@@ -160,7 +161,7 @@ impl<'a> Hooks<'a> {
     pub(super) async fn stop(&mut self, signal: Received, signals: &mut Signals) {
         if let Some(mut running) = self.running.take() {
             running.forward(signal);
-            let _ = running.finish(signals, sleep(GRACE)).await; // its result no longer matters
+            let _ = running.finish(signals, GRACE, pending()).await; // its result no longer matters
         }
     }
 
@@ -195,7 +196,7 @@ impl<'a> Hooks<'a> {
         // processes behind.
         if failure.is_some() {
             running.terminate();
-            running.finish(&mut signals, sleep(GRACE)).await?;
+            running.finish(&mut signals, GRACE, pending()).await?;
         }
         self.running = None;
         failure.map_or(Ok(()), |why| Err(CliError::Failed(format!("{name} {why}"))))
