@@ -12,6 +12,29 @@ const SELINUX_LABEL: &str = "security.selinux";
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 const GROUP_BITS: u32 = 0o070;
 
+/// Gives a directory an ACL by which the owner and the group of `model` may read it as they may read `model`.
+pub(crate) fn admit_readers(model: &Metadata, directory: &Path) -> io::Result<()> {
+    const VERSION: u32 = 2;
+    const NO_ID: u32 = u32::MAX;
+    let reading = |shift: u32| (model.mode() >> shift & 0o5) as u16;
+
+    // Linux stores a tag, the permissions and an ID for each entry. The tags stand for the owner, a user, the
+    // owning group, a group, the mask and all others.
+    let entries: [(u16, u16, u32); 6] = [
+        (0x01, 0o7, NO_ID),
+        (0x02, reading(6), model.uid()),
+        (0x04, reading(0), NO_ID),
+        (0x08, reading(3), model.gid()),
+        (0x10, 0o5, NO_ID),
+        (0x20, reading(0), NO_ID),
+    ];
+    let mut value = VERSION.to_le_bytes().to_vec();
+    for (tag, permissions, id) in entries {
+        value.extend([&tag.to_le_bytes()[..], &permissions.to_le_bytes(), &id.to_le_bytes()].concat());
+    }
+    Ok(fsetxattr(File::open(directory)?, ACL, &value, XattrFlags::empty())?)
+}
+
 /// Copies who may access the file at `path` to `new`, and returns what could not be copied. Apart from the
 /// writer, nobody gains access.
 pub(crate) fn copy(path: &Path, old: &Metadata, new: &File) -> io::Result<Vec<&'static str>> {

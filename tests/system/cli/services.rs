@@ -191,12 +191,13 @@ async fn a_service_reads_its_terminal() -> Outcome<()> {
     Ok(())
 }
 
-/// Defines `server`, which records each SIGTERM, and then needs a moment to stop its worker.
+/// Defines `server`, which records each SIGTERM and SIGQUIT, and then needs a moment to stop its worker.
 const SERVER: &str = r#"cat >server <<'END'
 #!/usr/bin/env python3
 import os, signal, subprocess, time
 asked = []
 signal.signal(signal.SIGTERM, lambda *_: asked.append(1))
+signal.signal(signal.SIGQUIT, lambda *_: asked.append(1))
 worker = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
 open("pid", "w").write(str(os.getpid()))
 while not asked:
@@ -217,10 +218,25 @@ async fn a_server_gets_one_signal_and_stops_its_own_workers() -> Outcome<()> {
           stop exec a/ --restart -- sh -c "$wrapper"
         done
         DRAIN=4 stop exec a/ --restart --kill-after 7s -- sh -c './server & trap "kill $!" TERM; wait; wait'
+        DRAIN=3 stop exec a/ --restart -- bash -c '(trap - QUIT; exec ./server) <&0 & trap "kill $!" TERM; wait; wait'
+        stop exec a/ --restart --kill-after 10m -- sh -c 'sleep 1000 & ./server & trap "kill $!" TERM; wait $!'
         stop exec a/ --restart --kill-after 4s -- sh -c './server & trap : TERM; wait; wait'
         stop lock l -- ./server; stop exec a/ --restart --kill-mode group -- ./server"#;
     let (printed, _) = scenario(&format!("{SERVER}\n{script}")).await?;
-    assert_eq!(printed, "1 finished\n".repeat(8) + &"1 killed\n".repeat(2));
+    assert_eq!(printed, "1 finished\n".repeat(10) + &"1 killed\n".repeat(2));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_restart_sends_the_declared_signal_once_also_past_a_script_and_before_a_stop() -> Outcome<()> {
+    let script = r#"export DRAIN=2
+        for signal in TERM QUIT; do
+          rm -f pid; $balsa exec a/ --restart --splay 0s --stop-signal $signal -- sh -c 'cd . && ./server; true' 2>notes &
+          await '[ -s pid ]'; $balsa put a/x $signal >&2; await 'grep -q restarting notes'; kill $!; wait $! || true
+        done
+        rm pid; $balsa exec a/ --restart --splay 0s -- ./server 2>notes &
+        await '[ -s pid ]'; $balsa put a/x last >&2; await 'grep -q restarting notes'; kill $!; wait $!"#;
+    assert_eq!(scenario(&format!("{SERVER}\n{script}")).await?.0, "1 finished\n".repeat(3));
     Ok(())
 }
 

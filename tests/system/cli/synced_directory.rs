@@ -186,9 +186,24 @@ async fn a_private_folder_also_protects_its_files_in_the_state_directory() -> Ou
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
-async fn a_key_does_not_replace_an_empty_folder_that_is_in_use() -> Outcome<()> {
-    let script = r#"mkdir -p out/{used,unused}; { $balsa put t/used 1; $balsa put t/unused 2; } >&2
-        out=$PWD/out; cd out/used; fails '`used`' sync t/ $out --once; touch new; cat $out/unused $out/used/new"#;
+async fn a_key_replaces_only_an_own_folder_that_is_unused() -> Outcome<()> {
+    let script = r#"mkdir -p out/foreign; for name in used/in/a unused/in/a; do $balsa put t/$name 1; done >&2
+        out=$PWD/out; $balsa sync t/ $out --once; cd out/used/in
+        { $balsa delete t/used/in/a; $balsa delete t/unused/in/a; for name in used unused foreign; do $balsa put t/$name 2; done; } >&2
+        fails '`foreign`, `used/in`' sync t/ $out --once; touch new; cat $out/unused $out/used/in/new"#;
     assert_eq!(scenario(script).await?.0, "2");
+    Ok(())
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs setpriv and ACLs")]
+async fn the_owner_of_a_private_folder_reads_what_another_user_syncs_into_it() -> Outcome<()> {
+    // Only root can act as several users.
+    let script = r#"[ $(id -u) = 0 ] || { printf 1; exit; }
+        as() { setpriv --reuid $1 --regid $1 --clear-groups "${@:2}"; }
+        cd $(mktemp -d); trap "rm -r $PWD" EXIT; cp $balsa .; chmod 777 .; $balsa put t/app/a 1 >&2
+        as 1000 mkdir -p out/app; chown 1001:1000 out/app; chmod 770 out/app
+        HOME=$PWD XDG_CONFIG_HOME=$PWD as 1000 ./balsa sync t/ out/ --once --mode 644; as 1001 cat out/app/a"#;
+    assert_eq!(scenario(script).await?.0, "1");
     Ok(())
 }

@@ -2,9 +2,12 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The signals that keys of a terminal send, each with whether the kernel sent its last instance.
-static FROM_KERNEL: [(i32, AtomicBool); 2] =
-    [(libc::SIGINT, AtomicBool::new(false)), (libc::SIGQUIT, AtomicBool::new(false))];
+/// The signals that a terminal sends for a key or a new size, each with whether the kernel sent its last instance.
+static FROM_KERNEL: [(i32, AtomicBool); 3] = [
+    (libc::SIGINT, AtomicBool::new(false)),
+    (libc::SIGQUIT, AtomicBool::new(false)),
+    (libc::SIGWINCH, AtomicBool::new(false)),
+];
 
 /// Sends any signal, including a real-time one, to a process, or to a group if `target` is negative. A target
 /// that has exited is not an error.
@@ -28,7 +31,7 @@ pub fn note_terminal_signals() {
     }
 }
 
-/// Returns whether the last instance of a signal came from a key such as Ctrl-C. Only Linux can tell.
+/// Returns whether the last instance of a signal came from a terminal, as for Ctrl-C. Only Linux can tell.
 pub fn was_from_terminal(signal: i32) -> bool {
     FROM_KERNEL
         .iter()

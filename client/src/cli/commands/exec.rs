@@ -14,7 +14,6 @@ use crate::cli::process::signals::Signals;
 use crate::cli::requests::keys;
 use cache::Cache;
 use environment::{Environment, Folder};
-use rustix::process::Signal;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::sync::Arc;
@@ -33,6 +32,11 @@ const MIRROR_INTERVAL: Duration = Duration::from_secs(2);
 /// Runs the command, and returns its exit code. Without `--restart`, returns only if the command does not
 /// start.
 pub(super) async fn run(client: &Client, output: &Output, args: &ExecArgs) -> Result<u8, CliError> {
+    if args.service.stop_signal.is_some() && !args.restart {
+        return Err(CliError::Usage(
+            "--stop-signal needs --restart; without it, signals go straight to the command".to_owned(),
+        ));
+    }
     let cache = args.cache.as_deref().map(|path| Cache::new(path, &args.prefixes));
     let exec = Exec { client, output, args, cache };
 
@@ -153,7 +157,7 @@ impl Exec<'_> {
             Interruption::Stop(signal) => service.process.forward(*signal),
             Interruption::Done(_) => {
                 self.output.note("the keys have changed; restarting the command");
-                service.process.stop_with(self.args.service.stop_signal.unwrap_or(Signal::TERM));
+                service.process.terminate();
             }
         }
 

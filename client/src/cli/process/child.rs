@@ -36,6 +36,8 @@ pub(in crate::cli) struct ChildProcess {
     kill_mode: KillMode,
     /// The time that a shell has to stop its background jobs.
     stop_time: Duration,
+    /// The signal that stops the command gracefully.
+    stop_signal: Signal,
     /// Present once the command alone has had a stop signal.
     descendants: Option<Descendants>,
     /// Whether it was sent a signal that ends a process by default.
@@ -100,6 +102,7 @@ impl ChildProcess {
             has_group,
             kill_mode: KillMode::Group,
             stop_time: Duration::ZERO,
+            stop_signal: Signal::TERM,
             descendants: None,
             was_signalled: false,
             last_passed: None,
@@ -113,6 +116,11 @@ impl ChildProcess {
     pub(in crate::cli) fn set_kill_mode(&mut self, kill_mode: KillMode, stop_time: Duration) {
         self.kill_mode = kill_mode;
         self.stop_time = stop_time;
+    }
+
+    /// Replaces SIGTERM as the signal that stops the command.
+    pub(in crate::cli) fn set_stop_signal(&mut self, signal: Signal) {
+        self.stop_signal = signal;
     }
 
     /// Returns whether only the command knows the meaning of a signal. SIGQUIT stops nginx, but only makes a JVM
@@ -147,12 +155,19 @@ impl ChildProcess {
 
     /// Forwards a signal. A stop signal also concerns the command's descendants.
     pub(in crate::cli) fn forward(&mut self, received: Received) {
-        self.was_asked_to_stop |= received.asks_to_stop();
         if !received.asks_to_stop() {
             return self.pass_on(received);
         }
         self.was_signalled = true;
-        self.was_terminated |= received.is(Signal::TERM);
+
+        // If the command is already stopping for a restart, the first request adds nothing.
+        let is_first_request = !std::mem::replace(&mut self.was_asked_to_stop, true);
+        if received.is(self.stop_signal)
+            && std::mem::replace(&mut self.was_terminated, true)
+            && is_first_request
+        {
+            return;
+        }
 
         // The terminal signals all processes of this group, and a second Ctrl-C makes many programs skip
         // their cleanup.
@@ -168,17 +183,11 @@ impl ChildProcess {
         self.send(received.number, false);
     }
 
-    /// Stops the command with SIGTERM, unless it has had that.
+    /// Sends the command its stop signal, unless it has had that.
     pub(in crate::cli) fn terminate(&mut self) {
-        if !self.was_terminated {
-            self.stop_with(Signal::TERM);
+        if !std::mem::replace(&mut self.was_terminated, true) {
+            self.ask_to_stop(self.stop_signal.as_raw(), self.kill_mode == KillMode::Group);
         }
-    }
-
-    /// Stops the command with the signal that its user has declared for that.
-    pub(in crate::cli) fn stop_with(&mut self, signal: Signal) {
-        self.was_terminated |= signal == Signal::TERM;
-        self.ask_to_stop(signal.as_raw(), self.kill_mode == KillMode::Group);
     }
 
     /// Waits until the command and its descendants have exited, and forwards signals meanwhile. Kills them
@@ -236,7 +245,8 @@ impl ChildProcess {
 
     fn ask_to_stop(&mut self, signal: i32, to_group: bool) {
         if self.has_group && !to_group && self.descendants.is_none() {
-            self.descendants = Some(Descendants::new(self.pid.as_raw_pid(), signal, self.stop_time));
+            self.descendants =
+                Some(Descendants::new(self.pid.as_raw_pid(), signal, self.stop_signal, self.stop_time));
         }
         self.send(signal, to_group);
     }

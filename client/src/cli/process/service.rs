@@ -84,6 +84,9 @@ impl<'a> Service<'a> {
         signals.pass_ignored_to(&mut command);
         let mut process = ChildProcess::start_session(command.into(), Duration::ZERO)?;
         process.set_kill_mode(args.kill_mode, args.kill_after);
+        if let Some(signal) = args.stop_signal {
+            process.set_stop_signal(signal);
+        }
         Ok(Service { process, signals, kill_after: args.kill_after })
     }
 

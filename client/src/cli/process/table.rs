@@ -1,7 +1,9 @@
 //! The process table, as far as Linux's `/proc` shows it. On other systems, it is empty.
 
 use rustix::process::{Pid, Signal};
+use std::ffi::OsStr;
 use std::fs::DirEntry;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 const SHELLS: [&str; 7] = ["sh", "ash", "bash", "dash", "ksh", "mksh", "zsh"];
@@ -53,15 +55,43 @@ pub(super) fn is_stopped_by_quit(pid: i32) -> bool {
 /// Returns whether a shell has started a process with `&`. Such a job ignores SIGQUIT unless it has changed that,
 /// and has `/dev/null` as its input, opened for reading only.
 pub(super) fn is_background_job(pid: i32, shell: i32) -> bool {
-    let ignores_quit = |pid| {
-        field(pid, "status", "SigIgn:", 16).is_some_and(|mask| mask >> (Signal::QUIT.as_raw() - 1) & 1 == 1)
-    };
     let has_no_input = |pid| {
         let is_null = std::fs::read_link(format!("/proc/{pid}/fd/0"))
             .is_ok_and(|input| input == Path::new("/dev/null"));
         is_null && field(pid, "fdinfo/0", "flags:", 8).is_some_and(|flags| flags & ACCESS_MODE_BITS == 0)
     };
-    ignores_quit(pid) || (has_no_input(pid) && !has_no_input(shell))
+    has_signal(pid, "SigIgn:", Signal::QUIT.as_raw()) || (has_no_input(pid) && !has_no_input(shell))
+}
+
+/// Returns whether a process has a handler for a signal, or waits for it.
+pub(super) fn handles(pid: i32, signal: i32) -> bool {
+    has_signal(pid, "SigCgt:", signal) || has_signal(pid, "SigBlk:", signal)
+}
+
+/// Returns whether a process is a shell that may pass a signal on: it has a trap, and its script mentions `kill`
+/// or cannot be read.
+pub(super) fn may_pass_on(pid: i32, signal: i32) -> bool {
+    let mentions_kill = |script: Vec<u8>| script.windows(4).any(|word| word == b"kill");
+    is_shell(pid) && handles(pid, signal) && script_of(pid).is_none_or(mentions_kill)
+}
+
+/// Returns a shell's arguments if they contain its script, and otherwise the script's file.
+fn script_of(shell: i32) -> Option<Vec<u8>> {
+    let line = std::fs::read(format!("/proc/{shell}/cmdline")).ok()?;
+    let arguments = || line.split(|byte| *byte == 0).skip(1);
+    let is_option = |argument: &&[u8]| argument.starts_with(b"-");
+    if arguments().take_while(is_option).any(|option| !option.starts_with(b"--") && option.contains(&b'c')) {
+        return Some(line);
+    }
+
+    // The shell started in this process's directory.
+    let path = Path::new(OsStr::from_bytes(arguments().find(|argument| !is_option(argument))?));
+    path.is_file().then(|| std::fs::read(path).ok()).flatten()
+}
+
+/// Returns whether one of a process's sets of signals has this one.
+fn has_signal(pid: i32, set: &str, signal: i32) -> bool {
+    field(pid, "status", set, 16).is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
 }
 
 /// Returns the file name of a process's first argument, which even other users may read.

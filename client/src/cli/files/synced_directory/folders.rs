@@ -40,14 +40,20 @@ impl Directory {
         Ok(self.record_folders(&own)?)
     }
 
-    /// Removes the created folders that are empty and unused, and any empty folder in the way of a file.
-    pub(super) fn remove_empty_folders(&self, written: &BTreeSet<PathBuf>) -> io::Result<()> {
-        for name in written.iter().filter(|name| self.is_real_folder(name)) {
-            for entry in WalkDir::new(self.root.join(name)).contents_first(true).into_iter().flatten() {
-                let _ = fs::remove_dir(entry.path()); // what remains is reported as an obstacle
-            }
-        }
+    /// Returns the first folder at or below `name` that somebody else has created, or that is in use.
+    pub(super) fn first_needed_folder_in(&self, name: &Path) -> Option<PathBuf> {
+        let own = self.own_folders();
+        let used = UsedFolders::default();
 
+        let entries = WalkDir::new(self.root.join(name)).sort_by_file_name().into_iter().flatten();
+        let folders = entries.filter(|entry| entry.file_type().is_dir());
+        let mut names =
+            folders.filter_map(|entry| Some(entry.path().strip_prefix(&self.root).ok()?.to_owned()));
+        names.find(|name| !own.contains_key(name) || used.contains(&self.root.join(name)))
+    }
+
+    /// Removes the created folders that are empty and unused.
+    pub(super) fn remove_empty_folders(&self, written: &BTreeSet<PathBuf>) -> io::Result<()> {
         let needed: BTreeSet<&Path> = written.iter().flat_map(|name| folders_above(name)).collect();
         let used = UsedFolders::default();
         let mut own = self.own_folders();
@@ -78,10 +84,10 @@ impl Directory {
 /// The folders that a process works in, has open, or watches. It would not notice a new folder of the same name.
 /// Only the processes that Linux's `/proc` reveals are found.
 #[derive(Default)]
-pub(super) struct UsedFolders(OnceCell<BTreeSet<(Option<u64>, u64)>>);
+struct UsedFolders(OnceCell<BTreeSet<(Option<u64>, u64)>>);
 
 impl UsedFolders {
-    pub(super) fn contains(&self, folder: &Path) -> bool {
+    fn contains(&self, folder: &Path) -> bool {
         let Ok(folder) = folder.metadata() else { return false };
         let used = self.0.get_or_init(|| {
             entries(Path::new("/proc")).flat_map(|process| inodes_of(&process.path())).collect()

@@ -2,7 +2,6 @@
 //!
 //! A link in a folder is relative, so it works only below real folders. Nothing here follows a foreign link.
 
-use super::folders::UsedFolders;
 use super::version::Version;
 use super::{CURRENT, Directory, NEXT, folders_above, replace};
 use anyhow::Context as _;
@@ -81,11 +80,8 @@ impl Directory {
             return access(self.root.join(folder), Access::WRITE_OK).is_err().then(|| folder.to_owned());
         }
 
-        // A file replaces a folder unless it is in use, or has foreign files.
-        if UsedFolders::default().contains(&self.root.join(name)) {
-            return Some(name.to_owned());
-        }
-        self.first_foreign_file_in(name)
+        // A file replaces only folders that `sync` has created, and that nobody else uses.
+        self.first_foreign_file_in(name).or_else(|| self.first_needed_folder_in(name))
     }
 
     pub(super) fn first_foreign_file_in(&self, name: &Path) -> Option<PathBuf> {

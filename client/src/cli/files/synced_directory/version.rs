@@ -229,7 +229,18 @@ pub(super) fn set_directory_mode(path: &Path, mode: u32) -> io::Result<()> {
 /// read. Only the owner writes it.
 fn follow_folder(folder: &Path, directory: &Path) -> io::Result<()> {
     copy_access(folder, &File::open(directory)?)?;
-    set_directory_mode(directory, directory.metadata()?.mode() & READERS | 0o700)
+    set_directory_mode(directory, directory.metadata()?.mode() & READERS | 0o700)?;
+
+    // Only root can give a directory away. Without ACLs, the files' own permissions must protect them.
+    let (wanted, copy) = (folder.metadata()?, directory.metadata()?);
+    let has_other_owners = (wanted.uid(), wanted.gid()) != (copy.uid(), copy.gid());
+    if has_other_owners
+        && wanted.mode() & 0o001 == 0
+        && file_access::admit_readers(&wanted, directory).is_err()
+    {
+        set_directory_mode(directory, TRAVERSABLE)?;
+    }
+    Ok(())
 }
 
 /// Gives a file or directory the owner, group, mode and ACL of its predecessor, if it has one.
