@@ -21,6 +21,7 @@ import { checkOptions, isSet } from './options.js';
 import { Queues } from './queue.js';
 import { type Range, asRange, readRange } from './ranges.js';
 import type { Resource } from './resource.js';
+import type { Retries } from './retries.js';
 import { type ConnectOptions, Settings } from './settings.js';
 import { sleep } from './time.js';
 import { type Call, type Reply, Transport, post } from './transport.js';
@@ -295,7 +296,7 @@ export class Client implements AsyncDisposable {
     checkOptions('register', 'write', options, ['ttlMs', 'signal']);
     const { ttlMs = TTL_MS, signal } = options;
     const write = (lease: Lease, ifRevision?: number) => this.put(key, value, { lease, ifRevision, signal: lease.signal });
-    return this.#open(new Registration(() => new Lease(this.#transport, ttlMs), write), signal);
+    return this.#open(new Registration(this.#transport, key, ttlMs, write), signal);
   }
 
   /** Acquires a lock, in order of arrival. `signal` cancels only the wait, because the caller may still be using the lock. */
@@ -321,13 +322,13 @@ export class Client implements AsyncDisposable {
     options: LeaseOptions = {},
   ): Promise<T | undefined> {
     checkOptions('lead', 'strict', options, ['ttlMs', 'signal']);
-    const candidate = new Candidate(() => this.#election(name, value, options));
+    const candidate = new Candidate(name, retries => this.#election(name, value, options, retries));
     this.#own(candidate, options.signal);
     return candidate.run(work);
   }
 
-  #election(name: string, value: unknown, { ttlMs = TTL_MS, waitMs }: LockOptions): Lock {
-    return new Lock(this.#transport, name, ttlMs, waitMs, { key: name, value: checkValue(value) });
+  #election(name: string, value: unknown, { ttlMs = TTL_MS, waitMs }: LockOptions, retries?: Retries): Lock {
+    return new Lock(this.#transport, name, ttlMs, waitMs, { key: name, value: checkValue(value) }, retries);
   }
 
   /** Ties a resource to this client and to a signal. Returns a function that unties it from the signal. */

@@ -1,25 +1,31 @@
 /** The leader loop: campaigns, works while it leads, and campaigns again after a loss. */
 
-import { LeaseLost, LockLost, OutcomeUnknown, Unavailable, hasCode, messageOf } from './errors.js';
+import { LeaseLost, LockLost, OutcomeUnknown, Unavailable, hasCode } from './errors.js';
 import type { Lock } from './locks.js';
 import { Resource } from './resource.js';
+import { Retries } from './retries.js';
 import { sleep } from './time.js';
-
-const CAMPAIGN_PAUSE_MS = 500;
 
 /** Closing it ends the loop. The lock is released only after the work has stopped. */
 export class Candidate extends Resource {
   readonly #ended = new AbortController();
+  /** Only a renewal counts as a success. Work that fails at once would otherwise be reported after every campaign. */
+  readonly #retries: Retries;
   #lock: Lock | undefined;
 
-  constructor(private readonly newLock: () => Lock) {
+  constructor(
+    name: string,
+    private readonly newLock: (retries: Retries) => Lock,
+  ) {
     super();
+    const subject = `the campaign or the work for "${name}"`;
+    this.#retries = new Retries(`${subject} is interrupted`, `${subject} has resumed`);
   }
 
   async run<T>(work: (lock: Lock) => T | Promise<T>): Promise<T | undefined> {
     try {
       while (!this.closing.aborted) {
-        const lock = (this.#lock = this.newLock());
+        const lock = (this.#lock = this.newLock(this.#retries));
         try {
           await lock.start();
           lock.signal.throwIfAborted();
@@ -31,12 +37,11 @@ export class Candidate extends Resource {
             [Unavailable, OutcomeUnknown, LockLost, LeaseLost].some(kind => error instanceof kind) ||
             hasCode(error, 'storage_full');
           if (!lock.isLost && !isOutage) throw error;
-          if (!this.closing.aborted)
-            process.emitWarning(`campaigning for "${lock.name}" again: ${messageOf(error)}`, 'BalsaWarning');
+          if (!this.closing.aborted) this.#retries.failed(error);
         } finally {
           await lock.close();
         }
-        await sleep(CAMPAIGN_PAUSE_MS, this.closing);
+        await sleep(this.#retries.pauseMs, this.closing);
       }
       return undefined;
     } finally {

@@ -6,9 +6,10 @@
  */
 
 import { once } from 'node:events';
-import { LeaseLost } from './errors.js';
+import { Conflict, Denied, LeaseLost, type NotApplied, messageOf } from './errors.js';
 import { checkExact, duration } from './items.js';
 import { Resource } from './resource.js';
+import { Retries } from './retries.js';
 import { Moment, sharedController, sleep } from './time.js';
 import { type Transport, post } from './transport.js';
 
@@ -16,7 +17,6 @@ const RENEWALS_PER_TTL = 3;
 /** The part of the time to live that is relied on. The rest allows for late timers and for clocks that drift. */
 const TRUSTED_SHARE = 0.9;
 const RETRY_PAUSE_MS = 100;
-const REGISTER_PAUSE_MS = 500;
 
 /** A lease that is renewed until it is closed. Closing it deletes its keys. */
 export class Lease extends Resource {
@@ -27,6 +27,10 @@ export class Lease extends Resource {
   /** Whether this is the lease of a lock that is not held yet. */
   protected isWaiting = false;
   #renewed = new Moment();
+  /** The error of the last renewal, if it has failed. */
+  #failure: unknown;
+  /** A helper that owns this lease passes its own, so that both report a failure only once. */
+  readonly #retries: Retries;
 
   /** @internal */
   protected readonly transport: Transport;
@@ -35,9 +39,11 @@ export class Lease extends Resource {
   constructor(
     transport: Transport,
     readonly ttlMs: number,
+    retries = new Retries('a lease cannot be renewed, so it will expire with its keys', 'a lease is renewed again'),
   ) {
     super();
     this.transport = transport;
+    this.#retries = retries;
   }
 
   /** Aborted as soon as it may have expired, or is closed. */
@@ -83,7 +89,17 @@ export class Lease extends Resource {
   }
 
   protected lossError(): Error {
-    return new LeaseLost('the lease was lost', 'lease_not_found');
+    return this.withCause(LeaseLost, 'the lease was lost', 'lease_not_found');
+  }
+
+  /** @internal Returns the error for a loss, with the reason why the last renewal has failed. */
+  protected withCause(kind: typeof NotApplied, loss: string, code: string): Error {
+    return new kind(this.#failure ? `${loss}: ${messageOf(this.#failure)}` : loss, code, this.#failure);
+  }
+
+  /** @internal */
+  protected reportRenewal(): void {
+    this.#retries.succeeded();
   }
 
   /** Does further checks within the time until the next renewal. */
@@ -103,7 +119,7 @@ export class Lease extends Resource {
           isCleanup: true,
         });
     } catch (error) {
-      if (!(error instanceof LeaseLost))
+      if (!(error instanceof LeaseLost) && !this.#retries.isFailing)
         process.emitWarning(`lease ${this.id} was not revoked, and will expire instead: ${String(error)}`);
     }
   }
@@ -131,15 +147,38 @@ export class Lease extends Resource {
     const { signal } = this.#ended;
     while (!signal.aborted && this.#leftMs > 0) {
       await sleep(untilDue(), signal);
+
+      let sent: Moment;
       try {
-        const sent = await this.#renew(this.id, this.#leftMs);
-        if (this.#leftMs > 0) this.#renewed = sent;
-        await this.afterRenewal?.(untilDue());
+        sent = await this.#renew(this.id, this.#leftMs);
       } catch (error) {
-        if (error instanceof LeaseLost) this.markLost();
-        await sleep(RETRY_PAUSE_MS, signal);
+        this.#renewalFailed(error);
+        await sleep(this.#retryPauseMs, signal);
+        continue;
       }
+      if (this.#leftMs <= 0) return;
+
+      this.#renewed = sent;
+      this.#failure = undefined;
+      this.reportRenewal();
+
+      // A failed check is repeated after the next renewal.
+      await this.afterRenewal?.(untilDue()).catch(() => undefined);
     }
+  }
+
+  #renewalFailed(error: unknown): void {
+    if (error instanceof LeaseLost) this.markLost();
+    if (this.#ended.signal.aborted) return;
+
+    this.#failure = error;
+    this.#retries.failed(error);
+  }
+
+  /** Backs off after a denial, but leaves time to save the lease if access returns. */
+  get #retryPauseMs(): number {
+    if (!(this.#failure instanceof Denied)) return RETRY_PAUSE_MS;
+    return Math.max(Math.min(this.#retries.pauseMs, this.#leftMs / 2), RETRY_PAUSE_MS);
   }
 
   async #expire(): Promise<void> {
@@ -157,16 +196,29 @@ export function leaseId(lease: Lease | number | undefined): number | undefined {
   return id;
 }
 
+class RegistrationLease extends Lease {
+  protected override reportRenewal(): void {
+    // A renewal does not prove that the key exists.
+  }
+}
+
 /** A key that exists until this is closed or the process dies. If it is deleted or expires, it is written again. */
 export class Registration extends Resource {
+  readonly #transport: Transport;
+  readonly #retries: Retries;
   #lease: Lease | undefined;
   #isWritten = false;
 
+  /** @internal */
   constructor(
-    private readonly newLease: () => Lease,
+    transport: Transport,
+    key: string,
+    private readonly ttlMs: number,
     private readonly write: (lease: Lease, ifRevision?: number) => Promise<unknown>,
   ) {
     super();
+    this.#transport = transport;
+    this.#retries = new Retries(`the key "${key}" cannot be kept registered`, `the key "${key}" is registered again`);
   }
 
   get isRegistered(): boolean {
@@ -184,7 +236,7 @@ export class Registration extends Resource {
   }
 
   async #register(): Promise<void> {
-    const lease = this.newLease();
+    const lease = new RegistrationLease(this.#transport, this.ttlMs, this.#retries);
     [this.#lease, this.#isWritten] = [lease, false];
     try {
       await lease.start();
@@ -199,12 +251,25 @@ export class Registration extends Resource {
   async #keepRegistered(): Promise<void> {
     while (this.#lease && !this.closing.aborted) {
       const lease = this.#lease;
-      if (lease.isLost) await this.#register().catch(() => sleep(REGISTER_PAUSE_MS, this.closing));
-      else {
-        await sleep(lease.ttlMs / RENEWALS_PER_TTL, lease.signal);
-        // This conflicts unless the key was deleted.
-        await this.write(lease, 0).catch(() => undefined);
+      await sleep(lease.ttlMs / RENEWALS_PER_TTL, lease.signal);
+      if (this.closing.aborted) return;
+
+      try {
+        await (lease.isLost ? this.#register() : this.#rewriteIfDeleted(lease));
+        this.#retries.succeeded();
+      } catch (error) {
+        if (this.closing.aborted) return;
+        if (!(error instanceof LeaseLost)) this.#retries.failed(error);
+        await sleep(this.#retries.pauseMs, this.closing);
       }
+    }
+  }
+
+  async #rewriteIfDeleted(lease: Lease): Promise<void> {
+    try {
+      await this.write(lease, 0);
+    } catch (error) {
+      if (!(error instanceof Conflict)) throw error;
     }
   }
 }

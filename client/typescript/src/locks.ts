@@ -4,6 +4,7 @@ import { hostname } from 'node:os';
 import { LeaseLost, LockBusy, LockLost, OutcomeUnknown, hasCode } from './errors.js';
 import { duration, pathOf } from './items.js';
 import { Lease } from './leases.js';
+import { Retries } from './retries.js';
 import { type Transport, post } from './transport.js';
 
 const WAIT_MAX_MS = 365 * 86_400_000;
@@ -26,8 +27,12 @@ export class Lock extends Lease {
     ttlMs: number,
     private readonly waitMs = WAIT_MAX_MS,
     private readonly shown = {},
+    retries = new Retries(
+      `the lease for the lock "${name}" cannot be renewed, so the lock will be lost`,
+      `the lease for the lock "${name}" is renewed again`,
+    ),
   ) {
-    super(transport, ttlMs);
+    super(transport, ttlMs, retries);
     this.#path = pathOf('locks', name);
   }
 
@@ -55,7 +60,7 @@ export class Lock extends Lease {
         throw new LockBusy(`another client holds the lock "${this.name}"`, 'lock_busy');
       }
       if (this.isLost || hasCode(error, 'lock_lost', 'lease_not_found')) {
-        throw new LeaseLost(`the lease was lost while waiting for the lock "${this.name}"`, 'lease_not_found');
+        throw this.withCause(LeaseLost, `the lease was lost while waiting for the lock "${this.name}"`, 'lease_not_found');
       }
       throw error instanceof OutcomeUnknown ? error.cause : error;
     } finally {
@@ -64,7 +69,7 @@ export class Lock extends Lease {
   }
 
   protected override lossError(): Error {
-    return new LockLost(`the lock "${this.name}" was lost`, 'lock_lost');
+    return this.withCause(LockLost, `the lock "${this.name}" was lost`, 'lock_lost');
   }
 
   /** The lease survives `balsa unlock`, so renewals do not prove that the lock is still held. */

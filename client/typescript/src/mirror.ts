@@ -5,12 +5,12 @@ import { CacheFile } from './cache.js';
 import { BalsaError, ClusterChanged, Compacted, Unavailable } from './errors.js';
 import { readRange } from './ranges.js';
 import { Resource } from './resource.js';
+import { Retries } from './retries.js';
 import { type Snapshot, snapshotOf } from './snapshot.js';
 import { Moment, sleep } from './time.js';
 import type { Call, Transport } from './transport.js';
 import { Stream } from './watch.js';
 
-const RETRY_PAUSE_MS = 500;
 /** How long the mirror waits for a silent cluster, if it has a state to show meanwhile. */
 const PATIENCE_MS = 2_000;
 const SAVE_PAUSE_MS = 1_000;
@@ -33,6 +33,7 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
   readonly #events = new EventEmitter().setMaxListeners(0);
   readonly #fallback: Snapshot<T> | undefined;
   readonly #cache: CacheFile | undefined;
+  readonly #retries: Retries;
   /** Changed in place, and never given to a caller. */
   #values = new Map<string, T>();
   #revision = 0;
@@ -55,6 +56,7 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
   ) {
     super();
     this.#transport = transport;
+    this.#retries = new Retries(`the mirror of "${prefix}" keeps its last state`, `the mirror of "${prefix}" is updated again`);
     if (fallback) {
       const entries = Symbol.iterator in fallback ? [...fallback] : Object.entries(fallback);
       const defined = entries.filter(([, value]) => value !== undefined);
@@ -140,8 +142,7 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
           return this.#follow();
         });
     });
-    if (this.error instanceof Unavailable)
-      process.emitWarning(`the mirror of "${this.prefix}" starts stale: ${this.error.message}`, 'BalsaWarning');
+    if (this.error instanceof Unavailable) this.#retries.failed(this.error);
     else if (this.error) throw this.error;
   }
 
@@ -159,6 +160,7 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
     this.#stream = new Stream(this.#transport, query, this.closing, revision, cluster);
     this.#values = new Map(items.map(item => [item.key.slice(this.prefix.length), item.value]));
     this.#publish(revision);
+    this.#retries.succeeded();
   }
 
   async #follow(): Promise<void> {
@@ -170,7 +172,8 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
         else if (!this.closing.aborted) {
           if (!(error instanceof BalsaError)) this.#dropStream(); // the state may have missed a change
           this.error = error as Error;
-          await sleep(RETRY_PAUSE_MS, this.closing);
+          this.#retries.failed(error);
+          await sleep(this.#retries.pauseMs, this.closing);
         }
       }
     }
@@ -194,7 +197,10 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
     const last = changes.at(-1);
     if (last) this.#publish(last.revision);
 
-    if (last || stream.heartbeats > heartbeats) this.error = undefined;
+    if (last || stream.heartbeats > heartbeats) {
+      this.error = undefined;
+      this.#retries.succeeded();
+    }
     this.#confirm(stream.revision!);
     // A heartbeat proves nothing about the present, because it may have waited in a buffer. The response to a request does.
     if (stream.heartbeats === heartbeats || this.#target) return;

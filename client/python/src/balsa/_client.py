@@ -248,7 +248,7 @@ class AsyncClient(Owner):
     async def register(self, key: str, value: Any, *, ttl: float = 10) -> Registration:
         """Sets a key that is deleted when the registration is closed, or at most `ttl` after this process dies."""
         write = functools.partial(self.put, key, value)
-        return await self._open(Registration(self._transport, ttl, write), Registration._start)
+        return await self._open(Registration(self._transport, key, ttl, write), Registration._start)
 
     @opens
     async def lock(self, name: str, *, ttl: float = 10, wait: float | None = None) -> Lock:

@@ -10,10 +10,9 @@ from typing import Any
 
 from ._errors import BalsaError, LeaseLost, LockLost, OutcomeUnknown, Unavailable
 from ._locks import Lock
-from ._resource import Resource, log
+from ._resource import Resource
+from ._retries import Retries
 from ._transport import Transport
-
-_CAMPAIGN_PAUSE_SECONDS = 0.5
 
 
 class Candidate(Resource):
@@ -23,12 +22,16 @@ class Candidate(Resource):
         super().__init__(transport)
         self._name, self._value, self._ttl = name, value, ttl
         self._lock: Lock | None = None
+        # Only a renewal counts as a success. Work that fails at once would otherwise be reported after every campaign.
+        self._retries = Retries(
+            f"the campaign or the work for {name!r} is interrupted", f"the campaign or the work for {name!r} has resumed"
+        )
         self._thread, self._ended = threading.get_ident(), transport.event()
 
     async def run(self, work: Callable[[Lock], Any]) -> Any:
         try:
             while self._is_open_here():
-                lock = self._lock = Lock(self._transport, self._name, self._ttl)
+                lock = self._lock = Lock(self._transport, self._name, self._ttl, self._retries)
                 try:
                     await lock._acquire(None, {"key": self._name, "value": self._value})
                     if self._is_open_here():
@@ -40,10 +43,10 @@ class Candidate(Resource):
                         break
                     if not (_is_temporary(error) or (lock.token and lock.is_lost)):
                         raise
-                    log.warning("the campaign or the work for %r has ended: %r", self._name, error)
+                    self._retries.failed(error)
                 finally:
                     await lock.aclose()
-                await self._closed.wait_for(_CAMPAIGN_PAUSE_SECONDS)
+                await self._closed.wait_for(self._retries.pause)
             return None
         finally:
             self._ended.set()

@@ -6,13 +6,13 @@ has ended, it stays lost.
 
 from __future__ import annotations
 
-import contextlib
 import threading
 from collections.abc import Awaitable, Callable
 
-from ._errors import BalsaError, Conflict, LeaseLost
+from ._errors import BalsaError, Conflict, Denied, LeaseLost
 from ._items import duration
 from ._resource import Resource, log
+from ._retries import Retries
 from ._runtime import Lane
 from ._transport import Call, Kind, Transport, post
 from ._waiting import now, run
@@ -21,13 +21,12 @@ _RENEWALS_PER_TTL = 3
 # The part of the time to live that is relied on. The rest allows for late timers and for clocks that drift.
 _TRUSTED_SHARE = 0.9
 _RETRY_PAUSE_SECONDS = 0.1
-_REGISTER_PAUSE_SECONDS = 0.5
 
 
 class Lease(Resource):
     """A lease that is renewed until it is closed. Closing it deletes its keys."""
 
-    def __init__(self, transport: Transport, ttl: float, ends_at_exit: bool = False) -> None:
+    def __init__(self, transport: Transport, ttl: float, ends_at_exit: bool = False, retries: Retries | None = None) -> None:
         super().__init__(transport)
         self.id = 0
         self.ttl = ttl
@@ -37,6 +36,12 @@ class Lease(Resource):
         self._is_resigning = False
         self._lost = transport.event()
         self._at_exit = transport.runtime.at_exit if ends_at_exit else set()
+        # A helper that owns this lease passes its own `retries`, so that both report a failure only once.
+        self._retries = retries or Retries(
+            "a lease cannot be renewed, so it will expire with its keys", "a lease is renewed again"
+        )
+        # The error of the last renewal, if it has failed.
+        self._failure: Exception | None = None
 
     @property
     def is_lost(self) -> bool:
@@ -95,14 +100,38 @@ class Lease(Resource):
                 await self._renew(self._valid_until - sent)
             except LeaseLost:
                 return self._lost.set()
-            except Exception:
-                due = now() + _RETRY_PAUSE_SECONDS
+            except Exception as error:
+                self._renewal_failed(error)
+                due = now() + self._retry_pause()
                 continue
+
             with self._mutex:
-                if now() < self._valid_until:
+                is_in_time = now() < self._valid_until
+                if is_in_time:
                     self._valid_until = sent + self.ttl * _TRUSTED_SHARE
+            if is_in_time:
+                self._failure = None
+                self._report_renewal()
+
             due = sent + self.ttl / _RENEWALS_PER_TTL
             await self._after_renewal(due - now())
+
+    def _renewal_failed(self, error: Exception) -> None:
+        if not self._closed.is_set():
+            self._failure = error
+            self._retries.failed(error)
+
+    def _retry_pause(self) -> float:
+        """Backs off after a denial, but leaves time to save the lease if access returns."""
+        if not isinstance(self._failure, Denied):
+            return _RETRY_PAUSE_SECONDS
+        return max(min(self._retries.pause, (self._valid_until - now()) / 2), _RETRY_PAUSE_SECONDS)
+
+    def _report_renewal(self) -> None:
+        self._retries.succeeded()
+
+    def _with_cause(self, loss: str) -> str:
+        return f"{loss}: {self._failure}" if self._failure else loss
 
     async def _after_renewal(self, seconds: float) -> None:
         """Does further checks within the time until the next renewal."""
@@ -126,16 +155,23 @@ class Lease(Resource):
         except LeaseLost:
             pass
         except BalsaError as error:
-            log.warning("lease %d was not revoked, and will expire instead: %s", self.id, error)
+            if not self._retries.is_failing:
+                log.warning("lease %d was not revoked, and will expire instead: %s", self.id, error)
+
+
+class _RegistrationLease(Lease):
+    def _report_renewal(self) -> None:
+        """Reports nothing, because a renewal does not prove that the key exists."""
 
 
 class Registration(Resource):
     """A key that exists until this is closed or the process dies. If it is deleted or expires, it is written again."""
 
-    def __init__(self, transport: Transport, ttl: float, write: Callable[..., Awaitable[object]]) -> None:
+    def __init__(self, transport: Transport, key: str, ttl: float, write: Callable[..., Awaitable[object]]) -> None:
         super().__init__(transport)
         self._write = write
         self._lease = Lease(transport, ttl)
+        self._retries = Retries(f"the key {key!r} cannot be kept registered", f"the key {key!r} is registered again")
 
     @property
     def is_registered(self) -> bool:
@@ -147,7 +183,7 @@ class Registration(Resource):
         return self
 
     async def _register(self) -> None:
-        lease = Lease(self._transport, self._lease.ttl, ends_at_exit=True)
+        lease = _RegistrationLease(self._transport, self._lease.ttl, ends_at_exit=True, retries=self._retries)
         try:
             await lease._grant()
             await self._write(lease=lease)
@@ -164,12 +200,19 @@ class Registration(Resource):
             is_lost = await self._lease.await_lost(self._lease.ttl / _RENEWALS_PER_TTL)
             if not (self._is_open_here() and self._lease._is_open_here()):
                 return
+
             try:
-                with contextlib.suppress(Conflict, LeaseLost):
-                    await (self._register() if is_lost else self._write(lease=self._lease, if_revision=0))
+                await (self._register() if is_lost else self._write(lease=self._lease, if_revision=0))
+            except Conflict:
+                pass  # the key still exists
+            except LeaseLost:
+                continue
             except Exception as error:
-                log.warning("a key may not be registered at present: %s", error)
-                await self._closed.wait_for(_REGISTER_PAUSE_SECONDS)
+                if not self._closed.is_set():
+                    self._retries.failed(error)
+                await self._closed.wait_for(self._retries.pause)
+                continue
+            self._retries.succeeded()
 
     async def _release(self) -> None:
         await self._lease.aclose()

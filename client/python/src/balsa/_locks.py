@@ -11,6 +11,7 @@ from urllib.parse import quote
 from ._errors import BalsaError, LeaseLost, LockBusy, LockLost, NotApplied
 from ._items import duration, path
 from ._leases import Lease
+from ._retries import Retries
 from ._runtime import Lane
 from ._transport import Call, Kind, Transport, post
 from ._waiting import Queue, now
@@ -27,8 +28,12 @@ class Lock(Lease):
     open. Pass the lock as `fence` to make a write safe in those cases too. A `with` block raises `LockLost` if it was lost.
     """
 
-    def __init__(self, transport: Transport, name: str, ttl: float) -> None:
-        super().__init__(transport, ttl, ends_at_exit=True)
+    def __init__(self, transport: Transport, name: str, ttl: float, retries: Retries | None = None) -> None:
+        retries = retries or Retries(
+            f"the lease for the lock {name!r} cannot be renewed, so the lock will be lost",
+            f"the lease for the lock {name!r} is renewed again",
+        )
+        super().__init__(transport, ttl, ends_at_exit=True, retries=retries)
         self.name = name
         #: The fencing token, which is greater than that of every earlier holder.
         self.token = 0
@@ -70,7 +75,7 @@ class Lock(Lease):
         if error.code == "lock_busy" or (error.code == "lock_lost" and not was_lost and now() + _GRACE_SECONDS >= end):
             return LockBusy(f"another client holds the lock {self.name!r}", "lock_busy")
         if was_lost or error.code in ("lock_lost", "lease_not_found"):
-            return LeaseLost(f"the lease was lost while waiting for the lock {self.name!r}", "lease_not_found")
+            return LeaseLost(self._with_cause(f"the lease was lost while waiting for the lock {self.name!r}"), "lease_not_found")
         return error.__cause__ if isinstance(error.__cause__, NotApplied) else error
 
     async def _after_renewal(self, seconds: float) -> None:
@@ -84,7 +89,7 @@ class Lock(Lease):
 
     def _error(self) -> LockLost:
         self._lost.set()
-        return LockLost(f"the lock {self.name!r} was lost", "lock_lost")
+        return LockLost(self._with_cause(f"the lock {self.name!r} was lost"), "lock_lost")
 
     def _check_on_exit(self) -> None:
         if self.is_lost:

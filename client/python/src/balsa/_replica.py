@@ -10,14 +10,13 @@ from collections.abc import Callable
 from ._cache import CacheFile
 from ._errors import BalsaError, ClusterChanged, Compacted, NotApplied, Unavailable
 from ._ranges import read_range
-from ._resource import log
+from ._retries import Retries
 from ._runtime import Lane
 from ._snapshot import DELETED, Snapshot
 from ._transport import Call, Kind, Transport
 from ._waiting import now
 from ._watch import Change, Stream
 
-_RETRY_PAUSE_SECONDS = 0.5
 # How long a reader waits for a silent cluster before it gets the state that is at hand.
 _PATIENCE_SECONDS = 2
 _SAVE_PAUSE_SECONDS = 1
@@ -31,6 +30,7 @@ class Replica:
         self.error: BalsaError | None = None
         self.runtime = transport.runtime
         self._transport, self._prefix, self._cache, self._on_change = transport, prefix, cache, on_change
+        self._retries = Retries(f"the mirror of {prefix!r} keeps its last state", f"the mirror of {prefix!r} is updated again")
         self._stream: Stream | None = None
         self._cluster: str | None = None
         # A revision, and the value of `confirmed_at` from when the stream reaches it.
@@ -67,8 +67,8 @@ class Replica:
                 self.fail(Unavailable(f"the cluster has not responded within {_PATIENCE_SECONDS} s"))
 
     def fail(self, error: Exception) -> None:
-        if self.error is None and not self._stopped.is_set():
-            log.warning("the mirror of %r keeps its last state: %s", self._prefix, error)
+        if not self._stopped.is_set():
+            self._retries.failed(error)
         self.error = error if isinstance(error, BalsaError) else BalsaError(repr(error))
         self._settled.set()
 
@@ -80,6 +80,7 @@ class Replica:
         self._cluster, self._target = cluster, None
         self.state = self._live = Snapshot({item.key[len(self._prefix) :]: item.value for item in items}, items.revision)
         self.confirmed_at, self.error = started, None
+        self._retries.succeeded()
         self._settled.set()
         self._on_change()
 
@@ -107,7 +108,7 @@ class Replica:
                     if not isinstance(error, BalsaError):
                         self._drop_stream()  # the state may have missed a change
                     self.fail(error)
-                    await self._stopped.wait_for(_RETRY_PAUSE_SECONDS)
+                    await self._stopped.wait_for(self._retries.pause)
         finally:
             self.error = BalsaError("the mirror's task was cancelled")
             self._drop_stream()
@@ -123,6 +124,7 @@ class Replica:
             self._apply(changes)
         if changes or stream.heartbeats > heartbeats:
             self.error = None
+            self._retries.succeeded()
         revision = stream.revision or 0
         self._confirm(revision)
         # A heartbeat proves nothing about the present, because it may have waited in a buffer. The response to a request does.
