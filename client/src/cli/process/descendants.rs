@@ -5,7 +5,8 @@
 //! A second signal would abort many servers. So a process that a script may have signalled or stopped gets it
 //! only when its time is over, in place of SIGKILL.
 
-use super::table::{Process, handles, is_background_job, is_shell, may_pass_on, processes};
+use super::script::Script;
+use super::table::{Process, handles, is_background_job, is_shell, processes};
 use rustix::process::Signal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -37,8 +38,7 @@ impl Descendants {
     pub(super) fn new(group: i32, signal: i32, stop_signal: Signal, time_limit: Duration) -> Descendants {
         let members = members(group);
         let pid = |process: &Process| process.pid.as_raw_pid();
-        let is_left_to_script =
-            |process: &&Process| handles(pid(process), signal) && may_pass_on(process.parent, signal);
+        let is_left_to_script = |process: &&Process| may_get_it_from_script(process, &members, signal);
 
         Descendants {
             group,
@@ -113,4 +113,19 @@ impl Descendants {
 
 fn members(group: i32) -> Vec<Process> {
     processes().filter(|process| process.group == group && !process.is_zombie).collect()
+}
+
+/// Returns whether a process handles a signal, and its parent is a shell whose trap may pass that on.
+fn may_get_it_from_script(process: &Process, members: &[Process], signal: i32) -> bool {
+    let (pid, shell) = (process.pid.as_raw_pid(), process.parent);
+    if !handles(pid, signal) || !is_shell(shell) || !handles(shell, signal) {
+        return false;
+    }
+    let Some(script) = Script::of(shell) else { return true };
+
+    // The foreground program is the shell's newest child.
+    let order = |process: &Process| (process.started, process.pid.as_raw_pid());
+    let is_newest = members.iter().all(|other| other.parent != shell || order(other) <= order(process));
+    let is_in_foreground = is_newest && !script.waits_for_jobs();
+    script.sends_signals() && !is_in_foreground
 }

@@ -7,6 +7,7 @@ pub(super) mod zombies;
 
 pub(super) mod child;
 mod descendants;
+mod script;
 pub(super) mod service;
 
 pub(super) mod reload;

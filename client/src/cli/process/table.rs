@@ -1,14 +1,14 @@
 //! The process table, as far as Linux's `/proc` shows it. On other systems, it is empty.
 
 use rustix::process::{Pid, Signal};
-use std::ffi::OsStr;
 use std::fs::DirEntry;
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 const SHELLS: [&str; 7] = ["sh", "ash", "bash", "dash", "ksh", "mksh", "zsh"];
 /// The beginnings of the names of the servers that stop gracefully on SIGQUIT.
 const STOPPED_BY_QUIT: [&str; 4] = ["nginx", "openresty", "php-fpm", "unicorn"];
+/// The number of fields between the session and the start time in a process's `stat`.
+const FIELDS_BEFORE_START: usize = 15;
 /// The bits of a file's flags that are 0 if it is open for reading only.
 const ACCESS_MODE_BITS: u64 = 0o3;
 
@@ -17,6 +17,8 @@ pub(super) struct Process {
     pub(super) parent: i32,
     pub(super) group: i32,
     session: i32,
+    /// The time of its start, in clock ticks since the boot.
+    pub(super) started: u64,
     pub(super) is_zombie: bool,
 }
 
@@ -30,7 +32,9 @@ pub(super) fn processes() -> impl Iterator<Item = Process> {
         let is_zombie = fields.next()? == "Z";
         let parent = fields.next()?.parse().ok()?;
         let group = fields.next()?.parse().ok()?;
-        Some(Process { pid, parent, group, session: fields.next()?.parse().ok()?, is_zombie })
+        let session = fields.next()?.parse().ok()?;
+        let started = fields.nth(FIELDS_BEFORE_START)?.parse().ok()?;
+        Some(Process { pid, parent, group, session, started, is_zombie })
     };
     std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(parse)
 }
@@ -68,38 +72,24 @@ pub(super) fn handles(pid: i32, signal: i32) -> bool {
     has_signal(pid, "SigCgt:", signal) || has_signal(pid, "SigBlk:", signal)
 }
 
-/// Returns whether a process is a shell that may pass a signal on: it has a trap, and its script mentions `kill`
-/// or cannot be read.
-pub(super) fn may_pass_on(pid: i32, signal: i32) -> bool {
-    let mentions_kill = |script: Vec<u8>| script.windows(4).any(|word| word == b"kill");
-    is_shell(pid) && handles(pid, signal) && script_of(pid).is_none_or(mentions_kill)
-}
-
-/// Returns a shell's arguments if they contain its script, and otherwise the script's file.
-fn script_of(shell: i32) -> Option<Vec<u8>> {
-    let line = std::fs::read(format!("/proc/{shell}/cmdline")).ok()?;
-    let arguments = || line.split(|byte| *byte == 0).skip(1);
-    let is_option = |argument: &&[u8]| argument.starts_with(b"-");
-    if arguments().take_while(is_option).any(|option| !option.starts_with(b"--") && option.contains(&b'c')) {
-        return Some(line);
-    }
-
-    // The shell started in this process's directory.
-    let path = Path::new(OsStr::from_bytes(arguments().find(|argument| !is_option(argument))?));
-    path.is_file().then(|| std::fs::read(path).ok()).flatten()
-}
-
 /// Returns whether one of a process's sets of signals has this one.
 fn has_signal(pid: i32, set: &str, signal: i32) -> bool {
     field(pid, "status", set, 16).is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
 }
 
-/// Returns the file name of a process's first argument, which even other users may read.
-fn program_of(pid: i32) -> String {
+/// Returns a process's arguments, which even other users may read.
+pub(super) fn arguments_of(pid: i32) -> Vec<String> {
     let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let arguments = String::from_utf8_lossy(&arguments);
-    let first = arguments.split(['\0', ':']).next().unwrap_or_default();
-    first.rsplit('/').next().unwrap_or_default().to_owned()
+    String::from_utf8_lossy(&arguments).split_terminator('\0').map(str::to_owned).collect()
+}
+
+/// Returns the file name of a process's program, or the name of BusyBox's applet.
+fn program_of(pid: i32) -> String {
+    let file_name = |argument: &String| {
+        let path = argument.split(':').next().unwrap_or_default();
+        path.rsplit('/').next().unwrap_or_default().to_owned()
+    };
+    arguments_of(pid).iter().map(file_name).find(|name| name != "busybox").unwrap_or_default()
 }
 
 /// Returns the number in the line of a process's file that starts with `name`.

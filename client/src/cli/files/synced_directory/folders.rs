@@ -40,7 +40,7 @@ impl Directory {
         Ok(self.record_folders(&own)?)
     }
 
-    /// Returns the first folder at or below `name` that somebody else has created, or that is in use.
+    /// Returns the first folder at or below `name` that `sync` has not created, or that is in use.
     pub(super) fn first_needed_folder_in(&self, name: &Path) -> Option<PathBuf> {
         let own = self.own_folders();
         let used = UsedFolders::default();

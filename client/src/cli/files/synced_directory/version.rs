@@ -233,11 +233,10 @@ fn follow_folder(folder: &Path, directory: &Path) -> io::Result<()> {
 
     // Only root can give a directory away. Without ACLs, the files' own permissions must protect them.
     let (wanted, copy) = (folder.metadata()?, directory.metadata()?);
-    let has_other_owners = (wanted.uid(), wanted.gid()) != (copy.uid(), copy.gid());
-    if has_other_owners
-        && wanted.mode() & 0o001 == 0
-        && file_access::admit_readers(&wanted, directory).is_err()
-    {
+    let may_enter = |shift: u32| wanted.mode() >> shift & 1 == 1;
+    let locks_out =
+        (wanted.uid() != copy.uid() || wanted.gid() != copy.gid() && may_enter(3)) && !may_enter(0);
+    if locks_out && file_access::admit_readers(&wanted, directory).is_err() {
         set_directory_mode(directory, TRAVERSABLE)?;
     }
     Ok(())
