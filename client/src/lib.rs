@@ -57,6 +57,7 @@ mod credentials;
 mod dns;
 mod error;
 mod expected_cluster;
+mod retries;
 mod transport;
 #[cfg(feature = "tls")]
 mod trust;

@@ -6,6 +6,7 @@
 use crate::boot_clock::BootInstant;
 use crate::client::Client;
 use crate::error::{Cause, ReadError};
+use crate::retries::Retries;
 use crate::transport::{Request, Retry, parse, plain, text};
 use crate::watch::{Watch, WatchError, WatchEvent};
 use balsa_wire::header;
@@ -142,22 +143,24 @@ impl Source {
 
     /// Keeps the mirror current, and reads all keys again whenever the watch cannot continue.
     async fn run(self, state: Sender<State>, mut watch: Watch) {
+        let mut retries = Retries::new(format!("update the mirror of {:?}", self.prefix), RETRY_PAUSE);
         loop {
-            self.follow(&state, watch).await;
+            self.follow(&state, watch, &mut retries).await;
             watch = loop {
                 match self.load().await {
                     Ok((loaded, watch)) => {
+                        retries.succeeded();
                         state.send_replace(loaded);
                         break watch;
                     }
-                    Err(error) => pause_after(&state, error.cause).await,
+                    Err(error) => pause_after(&state, error.cause, &mut retries).await,
                 }
             };
         }
     }
 
     /// Applies the events of a watch until the keys must be read again.
-    async fn follow(&self, state: &Sender<State>, mut watch: Watch) {
+    async fn follow(&self, state: &Sender<State>, mut watch: Watch, retries: &mut Retries) {
         // The changes that have been received, but not applied yet.
         let mut pending = VecDeque::new();
         // A revision, and the time as of which the mirror is current once it has reached that revision.
@@ -180,7 +183,7 @@ impl Source {
                 }
                 Ok(change) => pending.push_back(change),
                 Err(WatchError::Failed(cause)) => {
-                    pause_after(state, cause).await;
+                    pause_after(state, cause, retries).await;
                     continue;
                 }
                 Err(WatchError::Compacted { .. } | WatchError::OtherCluster(_)) => return,
@@ -188,6 +191,7 @@ impl Source {
 
             // Apply only whole revisions, so that a snapshot never shows part of a transaction.
             let Some(complete) = watch.delivered_revision() else { continue };
+            retries.succeeded();
             state.send_if_modified(|state| {
                 state.error = None;
                 if let Some((_, sent_at)) = target.take_if(|(revision, _)| *revision <= complete) {
@@ -250,10 +254,11 @@ impl Source {
 }
 
 /// Records an error for [`Mirror::error`] without waking [`Mirror::changed`], and pauses before a retry.
-async fn pause_after(state: &Sender<State>, cause: Cause) {
+async fn pause_after(state: &Sender<State>, cause: Cause, retries: &mut Retries) {
+    let pause = retries.failed(&cause);
     state.send_if_modified(|state| {
         state.error = Some(cause);
         false
     });
-    tokio::time::sleep(RETRY_PAUSE).await;
+    tokio::time::sleep(pause).await;
 }

@@ -1,5 +1,6 @@
 //! The error type of CLI commands, and its mapping to exit codes.
 
+use crate::retries::Failure;
 use crate::{Cause, ReadError, WatchError, WriteError, bench, failover};
 use balsa_wire::problem::{Code, Outcome, Problem};
 use std::borrow::Cow;
@@ -157,11 +158,7 @@ impl From<bench::Failure> for CliError {
 
 /// Returns whether the request was definitively rejected, so that a retry would fail in the same way.
 pub(super) fn is_rejection(cause: &Cause) -> bool {
-    match cause {
-        Cause::Problem(problem) => problem.status < 500,
-        Cause::Invalid(_) => true,
-        Cause::Foreign { .. } | Cause::NoAnswer { .. } | Cause::Deadline => false,
-    }
+    Failure::of(cause) == Failure::Rejection
 }
 
 #[cfg(test)]

@@ -68,6 +68,11 @@ impl Leadership {
         self.0.is_lost()
     }
 
+    /// Returns why the leadership could not be renewed or checked, unless that has succeeded since.
+    pub fn error(&self) -> Option<crate::Cause> {
+        self.0.error()
+    }
+
     /// Resolves as soon as the leadership may have been lost.
     pub fn lost(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.0.lost()

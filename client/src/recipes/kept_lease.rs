@@ -52,6 +52,11 @@ impl KeptLease {
         self.keep_alive.is_lost()
     }
 
+    /// Returns why the last renewal failed, unless one has succeeded since.
+    pub fn error(&self) -> Option<crate::Cause> {
+        self.keep_alive.error()
+    }
+
     /// Resolves as soon as the lease may have expired.
     pub fn lost(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.keep_alive.lost()

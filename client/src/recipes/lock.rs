@@ -10,6 +10,7 @@ use crate::client::{Client, RequestFuture, with_json};
 use crate::error::{Cause, WriteError};
 use crate::fence::Fence;
 use crate::leases::{duration_text, lock_target};
+use crate::retries::Retries;
 use crate::transport::{CallState, Request, Retry, parse};
 use balsa_wire::leases::{AcquireLock, LockAnswer};
 use balsa_wire::problem::{Code, Outcome};
@@ -152,7 +153,8 @@ impl LockRequest {
                 tokio::select! {
                     held = long_wait::acquire(&self.client, &self.name, self.wait, dedicated, request) => held?,
                     () = keep_alive.lost() => {
-                        let why = "the lease was lost while waiting for the lock".to_owned();
+                        let cause = keep_alive.error().map(|cause| format!(": {cause}")).unwrap_or_default();
+                        let why = format!("the lease was lost while waiting for the lock{cause}");
                         return Err(WriteError::Unknown(Cause::Invalid(why)));
                     }
                 }
@@ -318,18 +320,19 @@ impl Lock {
     ) -> Lock {
         let ttl = keep_alive.ttl();
         let interval = CHECK_INTERVAL_MAX.min(ttl / RENEWALS_PER_TTL);
-        let schedule = Schedule { ttl, interval, retry_pause: interval / 4 };
+        let schedule = Schedule { ttl, interval };
+        let retries = Retries::new(format!("check the lock {name:?}"), interval / 4);
 
         let reader = client.clone();
         let lock_name = name.clone();
-        let ownership = Validity::start(schedule, BootInstant::now(), move |timeout| {
+        let ownership = Validity::start(schedule, BootInstant::now(), retries, move |timeout| {
             let client = reader.clone();
             let name = lock_name.clone();
             async move {
                 match client.holds_lock(&name, token, timeout).await {
                     Ok(true) => Renewal::Valid,
                     Ok(false) => Renewal::Lost,
-                    Err(_) => Renewal::Failed,
+                    Err(error) => Renewal::Failed(error.cause),
                 }
             }
         });
@@ -357,6 +360,11 @@ impl Lock {
     /// Returns whether the lock may have been lost.
     pub fn is_lost(&self) -> bool {
         self.keep_alive.is_lost() || self.ownership.is_lost()
+    }
+
+    /// Returns why the lock could not be renewed or checked, unless that has succeeded since.
+    pub fn error(&self) -> Option<Cause> {
+        self.keep_alive.error().or_else(|| self.ownership.error())
     }
 
     /// Resolves as soon as the lock may have been lost: when its lease may have expired, or within one TTL

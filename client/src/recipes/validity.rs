@@ -4,6 +4,10 @@
 //! cluster. Once it has ended, it is never extended again.
 
 use crate::boot_clock::BootInstant;
+use crate::error::Cause;
+use crate::retries::Retries;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -17,6 +21,8 @@ const TIMEOUTS_PER_TTL: u32 = 3;
 pub(super) struct Validity {
     /// The time until which the lease or lock is valid, or `None` once it is permanently lost.
     until: watch::Sender<Option<BootInstant>>,
+    /// The cause of the last failed renewal, unless one has succeeded since.
+    error: Arc<Mutex<Option<Cause>>>,
     task: JoinHandle<()>,
 }
 
@@ -27,8 +33,6 @@ pub(super) struct Schedule {
     pub(super) ttl: Duration,
     /// The time between two renewals of the lease or lock.
     pub(super) interval: Duration,
-    /// The pause before a failed renewal of the lease or lock is retried.
-    pub(super) retry_pause: Duration,
 }
 
 /// The result of one attempt to renew a lease or lock.
@@ -37,7 +41,7 @@ pub(super) enum Renewal {
     /// The cluster reports that the lease or lock is gone.
     Lost,
     /// The renewal request failed, and may be retried.
-    Failed,
+    Failed(Cause),
 }
 
 impl Validity {
@@ -46,15 +50,23 @@ impl Validity {
     pub(super) fn start<F: Future<Output = Renewal> + Send + 'static>(
         schedule: Schedule,
         since: BootInstant,
+        retries: Retries,
         renew: impl Fn(Duration) -> F + Send + 'static,
     ) -> Validity {
         let until = watch::Sender::new(Some(since.after(schedule.ttl)));
         let shared = until.clone();
+        let error = Arc::default();
+        let last_error = Arc::clone(&error);
         let task = tokio::spawn(async move {
-            renew_until_lost(schedule, since, renew, &shared).await;
+            renew_until_lost(schedule, since, retries, renew, &shared, &last_error).await;
             shared.send_replace(None);
         });
-        Validity { until, task }
+        Validity { until, error, task }
+    }
+
+    /// Returns the cause of the last failed renewal, unless one has succeeded since.
+    pub(super) fn error(&self) -> Option<Cause> {
+        self.error.lock().clone()
     }
 
     /// Returns whether the lease or lock may have expired. Checks the clock too, because the renewal task may
@@ -98,8 +110,10 @@ impl Drop for Validity {
 async fn renew_until_lost<F: Future<Output = Renewal> + Send + 'static>(
     schedule: Schedule,
     since: BootInstant,
+    mut retries: Retries,
     renew: impl Fn(Duration) -> F,
     shared: &watch::Sender<Option<BootInstant>>,
+    error: &Mutex<Option<Cause>>,
 ) {
     let mut until = since.after(schedule.ttl);
     let mut next_renewal = since.after(schedule.interval);
@@ -119,6 +133,8 @@ async fn renew_until_lost<F: Future<Output = Renewal> + Send + 'static>(
 
         match finished {
             Some((Renewal::Valid, sent_at)) => {
+                retries.succeeded();
+                *error.lock() = None;
                 until = until.max(sent_at.after(schedule.ttl));
                 // A renewal that is still pending has already scheduled the next one.
                 if pending.is_empty() {
@@ -131,8 +147,9 @@ async fn renew_until_lost<F: Future<Output = Renewal> + Send + 'static>(
                 });
             }
             Some((Renewal::Lost, _)) => return,
-            Some((Renewal::Failed, _)) => {
-                next_renewal = next_renewal.min(BootInstant::now().after(schedule.retry_pause))
+            Some((Renewal::Failed(cause), _)) => {
+                next_renewal = next_renewal.min(BootInstant::now().after(retries.failed(&cause)));
+                *error.lock() = Some(cause);
             }
             // Send a renewal, and schedule another one in case it gets no response.
             None => {

@@ -182,7 +182,10 @@ impl Holder<'_> {
         signals: &mut Signals,
         on_acquired: impl FnOnce(&Lock),
     ) -> Result<u8, CliError> {
-        let lost = |when: &str| Err(CliError::Failed(format!("the lock was lost{when}")));
+        let lost = |when: &str| {
+            let cause = lock.error().map(|cause| format!(": {cause}")).unwrap_or_default();
+            Err(CliError::Failed(format!("the lock was lost{when}{cause}")))
+        };
         if lock.is_lost() {
             return lost(" before the command could start");
         }

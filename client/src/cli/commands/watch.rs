@@ -49,19 +49,25 @@ pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Re
 
     let mut left = args.count.unwrap_or(u64::MAX);
     let mut has_begun = false;
+    let mut is_in_outage = false;
     while left > 0 {
         let event = match watch.next().await {
             Ok(event) => event,
             // Retry instead of exiting: the running watch knows its last revision, which would be lost if a
             // supervisor restarted the process.
             Err(WatchError::Failed(cause)) if has_begun && !is_rejection(&cause) => {
-                output.to_stderr(&format!("balsa: no node answers, trying again: {cause}"));
+                if !std::mem::replace(&mut is_in_outage, true) {
+                    output.to_stderr(&format!("balsa: no node answers, trying again: {cause}"));
+                }
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
             Err(error) => return Err(error.into()),
         };
         has_begun = true;
+        if std::mem::take(&mut is_in_outage) {
+            output.to_stderr("balsa: the watch continues");
+        }
 
         left -= u64::from(!matches!(event, WatchEvent::Progress { .. }));
         if !output.line(&output.render(&line(&event), || text(output, &event))) {

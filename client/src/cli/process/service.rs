@@ -132,9 +132,17 @@ impl StateLog {
     }
 
     pub(in crate::cli) fn failure(&mut self, output: &Output, consequence: &str, error: &CliError) {
-        // The errors of one outage differ in their endpoints and causes.
+        // The errors of one outage differ in their endpoints and causes, and those of lost access in their times.
         let text = format!("warning: {consequence}: {error}");
-        self.report(output, if error.suggests_outage() { "outage" } else { &text }, &text);
+        let is_denial = error.problem().is_some_and(|problem| matches!(problem.status, 401 | 403));
+        let kind = if is_denial {
+            "denial"
+        } else if error.suggests_outage() {
+            "outage"
+        } else {
+            &text
+        };
+        self.report(output, kind, &text);
     }
 
     /// Reports the end of the last reported state, if there is one.
