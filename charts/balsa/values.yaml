@@ -141,7 +141,7 @@ networkPolicy:
   clients: []
 
 upgrade:
-  # -- Validate the settings and roles with the new image in a hook Pod, before an upgrade or rollback restarts any node
+  # -- Validate the settings and roles with the new image in a hook Pod, before an upgrade restarts any node
   checkSettings: true
   # -- Resources of the Pods that an upgrade runs, for a namespace whose LimitRange forbids the default: requests of 10m CPU and 32Mi, and limits
   # of 500m and 128Mi

@@ -3,13 +3,14 @@
 
 use crate::backup_settings::BackupSettings;
 use crate::objects::{CONTAINER, NO_PRUNING, roles};
-use crate::observed::{BootstrapMark, Claim, Observed, Pod, Set};
+use crate::observed::{BootstrapMark, Claim, HelmRecord, Observed, Pod, Set};
 use crate::resource::BalsaCluster;
 use crate::{Failure, Outcome};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Client, Config, Resource, ResourceExt, config::KubeConfigOptions};
 use serde_json::{Value, json};
@@ -604,7 +605,23 @@ pub(crate) fn read_set(set: &StatefulSet) -> Set {
         is_managed: set.owner_references().iter().any(|owner| owner.kind == BalsaCluster::kind(&())),
         replacing: replacing.map(str::to_owned).collect(),
         is_paused: set.annotations().contains_key(PAUSED),
+        helm: helm_record(set),
     }
+}
+
+fn helm_record(set: &StatefulSet) -> Option<HelmRecord> {
+    // With server-side apply, a field belongs to the last manager that has changed it.
+    let is_helm = |entry: &&ManagedFieldsEntry| {
+        entry.manager.as_deref() == Some("helm") && entry.operation.as_deref() == Some("Apply")
+    };
+    let owned = set.managed_fields().iter().find(is_helm).and_then(|entry| entry.fields_v1.as_ref());
+    let image = format!(r#"/f:spec/f:template/f:spec/f:containers/k:{{"name":"{CONTAINER}"}}/f:image"#);
+
+    Some(HelmRecord {
+        release: set.annotations().get("meta.helm.sh/release-name")?.clone(),
+        replica_count: number_in(set, "balsa.kv/replica-count"),
+        lacks_image: owned.is_some_and(|fields| fields.0.pointer(&image).is_none()),
+    })
 }
 
 fn requested_size(claim: &PersistentVolumeClaim) -> Option<String> {

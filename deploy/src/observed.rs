@@ -2,6 +2,7 @@
 //! cluster.
 
 use crate::backup_settings::BackupSettings;
+use crate::objects::split_image;
 use balsa_wire::access::RoleState;
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, Health, Member, MembershipKind, Role};
@@ -115,6 +116,19 @@ pub struct Set {
     pub is_paused: bool,
     /// The IDs of the members whose volumes `replace` has begun to delete.
     pub replacing: BTreeSet<String>,
+    /// The Helm release that has installed the StatefulSet.
+    pub helm: Option<HelmRecord>,
+}
+
+/// The state of a StatefulSet as its Helm release has recorded it, to which a rollback would return.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct HelmRecord {
+    /// The release's name.
+    pub release: String,
+    /// The value `replicaCount`.
+    pub replica_count: Option<u32>,
+    /// Whether another tool has changed the node image. Only Helm 4 leaves evidence of that.
+    pub lacks_image: bool,
 }
 
 /// The state of a Pod, and the status reported by the Balsa node inside it.
@@ -206,6 +220,31 @@ pub struct Claim {
 }
 
 impl Observed {
+    /// Returns advice to record a size or an image that the Helm release lacks, if there is one.
+    pub(crate) fn helm_advice(&self) -> Option<String> {
+        let set = self.set.as_ref().filter(|set| !set.is_managed)?;
+        let helm = set.helm.as_ref()?;
+
+        let mut values = Vec::new();
+        if helm.replica_count.is_some_and(|count| count != set.replicas) {
+            values.push(format!("replicaCount={}", set.replicas));
+        }
+        if helm.lacks_image {
+            let (repository, tag) = split_image(&set.image);
+            let tag = tag.get(1..).unwrap_or("latest");
+            values.push(format!("image.repository={repository} --set-string image.tag={tag}"));
+        }
+
+        let (namespace, release) = (&self.namespace, &helm.release);
+        (!values.is_empty()).then(|| {
+            format!(
+                "Record the change with `helm -n {namespace} upgrade {release} CHART --reuse-values --set {}`, \
+                 so that a rollback keeps it. Use the chart's installed version.",
+                values.join(",")
+            )
+        })
+    }
+
     /// Returns the installation's namespace and name, which are used to build the commands that health
     /// findings suggest.
     pub fn place(&self) -> Place {

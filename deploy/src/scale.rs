@@ -126,6 +126,9 @@ pub async fn execute(context: &Context, plan: &ScalePlan, timeout: Duration) -> 
     let what = format!("all {to} members to be healthy voters");
     let settled = |observed: &Observed| observed.pods.len() == to as usize && observed.is_healthy(to);
     let seen = progress.wait(context, &what, timeout, settled).await?;
+    if let Some(advice) = seen.helm_advice() {
+        progress.say(&advice);
+    }
     progress.say(&format!("done: {}", seen.summary()));
     Ok(())
 }

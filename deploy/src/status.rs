@@ -337,6 +337,22 @@ mod tests {
     }
 
     #[test]
+    fn a_size_and_an_image_that_helm_lacks_get_the_command_that_records_them() {
+        let mut observed = installation(3, "0 1 2", Some(0));
+        let set = observed.set.as_mut().unwrap();
+        set.image = "host:5000/balsa:0.7".into();
+        let helm =
+            crate::observed::HelmRecord { release: "r".into(), replica_count: Some(3), lacks_image: false };
+        set.helm = Some(helm.clone());
+        assert_eq!(observed.helm_advice(), None);
+
+        let helm = crate::observed::HelmRecord { replica_count: Some(5), lacks_image: true, ..helm };
+        observed.set.as_mut().unwrap().helm = Some(helm);
+        let values = "--set replicaCount=3,image.repository=host:5000/balsa --set-string image.tag=0.7`";
+        assert!(kubernetes::findings(&observed).iter().any(|finding| finding.next.contains(values)));
+    }
+
+    #[test]
     fn roles_that_have_no_effect_are_reported() {
         let mut observed = installation(3, "0 1 2", Some(0));
         let set = observed.set.as_mut().unwrap();

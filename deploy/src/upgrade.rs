@@ -254,6 +254,9 @@ pub async fn execute(context: &Context, image: &str, allow_degraded: bool, timeo
         let observed = progress.wait(context, "the state of the installation", timeout, |_| true).await?;
         match next(&observed, image)? {
             Step::Done => {
+                if let Some(advice) = observed.helm_advice() {
+                    progress.say(&advice);
+                }
                 progress.say(&format!("done: all Pods run {image}; {}", observed.summary()));
                 return Ok(());
             }

@@ -1,6 +1,6 @@
 {{- include "balsa.check" . }}
-{{- /* A hook in which the new image validates the new settings and roles, before an upgrade or a rollback stops any Pod. Helm
-can roll back to a revision that failed this check, so the check must run again. An installation is checked only if it has
+{{- /* A hook in which the new image validates the new settings and roles, before an upgrade stops any Pod. A rollback
+does not run it, because an emergency may leave no capacity, quota or registry for another Pod. An installation is checked only if it has
 settings of its own, because the image may still be missing, and only afterwards, because it may create the pull secrets.
 
 It runs `pre-stop`, which validates the settings as `serve` does and has nothing to wait for in a Pod without a node. Every
@@ -62,7 +62,7 @@ metadata:
     {{- include "balsa.texts" (merge $labels $noSidecar (.Values.podLabels | default dict)) | nindent 4 }}
   annotations:
     balsa.kv/revision: {{ .Release.Revision | quote }}
-    helm.sh/hook: post-install,pre-upgrade,pre-rollback
+    helm.sh/hook: post-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
     {{- toYaml $noSidecar | nindent 4 }}

@@ -56,6 +56,8 @@ pub(super) fn findings(observed: &Observed) -> Vec<Finding> {
             format!("An update is held back: Pods below ordinal {} keep their old image.", set.partition);
         let next = "Run `upgrade IMAGE` again to continue, or with the old image to roll back.";
         found.add(Severity::Warning, what, next);
+    } else if let Some(advice) = observed.helm_advice() {
+        found.add(Severity::Note, "The size or the image was changed without Helm.", advice);
     }
     found.0.extend(roles::findings(observed, set));
     found.0

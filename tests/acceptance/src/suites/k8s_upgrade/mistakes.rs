@@ -26,11 +26,16 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
     release.upgrade(&[HUGE]).await?;
     let updated = ["wait", &format!("statefulset/{NAME}"), "--for=jsonpath={.status.updatedReplicas}=1"];
     namespace.kubectl(&updated).await?;
-    ensure_rejected(helm(&format!("rollback {NAME} --wait")).await.map(drop), "check-settings")?;
-    helm(&format!("rollback {NAME} 2 --wait")).await?;
+
+    // The rollback needs no further Pod.
+    namespace.kubectl(&["create", "quota", "full", "--hard=count/pods=3"]).await?;
+    helm(&format!("rollback {NAME} 2")).await?;
+    namespace.kubectl(&["delete", "quota", "full"]).await?;
     release.wait_until_healthy(MEMBERS, ROLLOUT_LIMIT).await?;
     let kept = release.pods().await?.iter().filter(|pod| before.contains(pod)).count();
     ensure(kept == 2, || format!("{kept} Pods were left alone"))?;
+
+    roll_back_after_scaling(namespace, &release).await?;
 
     // A misspelled setting fails every attempt at an installation, but blocks no change once a release has
     // it.
@@ -42,5 +47,31 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
     release.wait_until_healthy(MEMBERS, ROLLOUT_LIMIT).await?;
     helm(&format!("{install} --set upgrade.checkSettings=false")).await?;
     helm(&format!("{install} --set config.log_filter=warn")).await?;
-    Ok("a corrected installation started, and no rollback used rejected settings".to_owned())
+    Ok("a corrected installation started, and rollbacks kept the size".to_owned())
+}
+
+/// Scales without Helm, and undoes a bad upgrade before and after recording the size as status advises.
+async fn roll_back_after_scaling(namespace: &Namespace, release: &Release<'_>) -> Outcome<()> {
+    const SIZE: u32 = 4;
+    let name = namespace.name();
+    namespace.kubectl(&["scale", &format!("statefulset/{NAME}"), &format!("--replicas={SIZE}")]).await?;
+    release.wait_until_healthy(SIZE, ROLLOUT_LIMIT).await?;
+
+    release.upgrade(&[HUGE]).await?;
+    let updated = ["wait", &format!("statefulset/{NAME}"), "--for=jsonpath={.status.updatedReplicas}=1"];
+    namespace.kubectl(&updated).await?;
+    paste(namespace, &format!("kubectl -n {name} rollout undo statefulset/{NAME}")).await?;
+    release.wait_until_healthy(SIZE, ROLLOUT_LIMIT).await?;
+
+    let status = paste(namespace, &format!("kubectl balsa --namespace {name} status")).await?;
+    let advice = status.split('`').find(|part| part.starts_with("helm ")).unwrap_or_default();
+    ensure(advice.ends_with(&format!("replicaCount={SIZE}")), || format!("status printed {status}"))?;
+    let corrected = "--set resources.requests.memory=256Mi,resources.limits.memory=1Gi --force-conflicts";
+    paste(namespace, &format!("{} {corrected}", advice.replace("CHART", "charts/balsa"))).await?;
+    release.wait_until_healthy(SIZE, ROLLOUT_LIMIT).await?;
+
+    let upgrade = format!("helm -n {name} upgrade {NAME} charts/balsa --reuse-values --set {HUGE}");
+    let failed = paste(namespace, &format!("{upgrade} --rollback-on-failure --timeout 60s")).await;
+    ensure_rejected(failed.map(drop), "has been rolled back")?;
+    release.wait_until_healthy(SIZE, ROLLOUT_LIMIT).await.map(drop)
 }
