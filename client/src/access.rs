@@ -4,7 +4,7 @@ use crate::client::{Client, with_json};
 use crate::error::{ReadError, WriteError};
 use crate::transport::{Request, Retry, parse, plain, text};
 use balsa_wire::access::{
-    NewToken, PutRole, RoleDeleted, RoleState, Roles, TokenMade, Tokens, TokensRevoked, Whoami,
+    NewToken, PutRole, RoleDeleted, RoleState, Roles, TokenList, TokenMade, Tokens, TokensRevoked, Whoami,
 };
 use balsa_wire::duration::format_ms;
 use balsa_wire::percent::encode_segment;
@@ -84,6 +84,11 @@ impl Client {
 
     /// Lists all tokens, without their secrets.
     pub async fn tokens(&self) -> Result<Tokens, ReadError> {
+        self.read("/v1/tokens".to_owned()).await
+    }
+
+    /// Lists all tokens like [`Client::tokens`], with the times of their creation and last use.
+    pub async fn tokens_with_times(&self) -> Result<TokenList, ReadError> {
         self.read("/v1/tokens".to_owned()).await
     }
 

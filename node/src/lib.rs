@@ -23,6 +23,10 @@ mod http_call;
 mod pace;
 mod timeline;
 
+mod expiry;
+
+mod gossip;
+
 pub mod metrics;
 
 pub mod data_dir;

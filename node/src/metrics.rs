@@ -6,6 +6,7 @@
 //! standard `process_*` metrics are exported too. The etcd port exports some of the same metrics under etcd's
 //! names (`etcd_names`).
 
+use crate::expiry::Kind;
 use crate::routes::Route;
 use balsa_backup::ErrorKind;
 use balsa_engine::apply_stage::DIGEST_INTERVALS;
@@ -128,6 +129,7 @@ single_series! {
     store_damaged: IntGauge = gauge "balsa_store_damaged" "1 if this node's store has a damaged file, so that it serves no reads until it is repaired, otherwise 0.";
     integrity_problems: IntGauge = gauge "balsa_integrity_problems" "Problems that this node has found with its data or identity, such as lost writes, diverged data or a copy of a member. Status describes them.";
     voter_hosts: IntGauge = gauge "balsa_voter_hosts" "Different hosts that the voters are known to run on.";
+    key_space_used_percent: IntGauge = gauge "balsa_key_space_used_percent" "Size of the keys, in percent of the tightest limit among `quota_bytes` and the members' disks.";
     voter_zones: IntGauge = gauge "balsa_voter_zones" "Different zones that the voters are known to run in.";
     quorum_on_one_host: IntGauge = gauge "balsa_quorum_on_one_host" "1 if the cluster can tolerate the loss of a member, but not that of one of its hosts, otherwise 0.";
     quorum_in_one_zone: IntGauge = gauge "balsa_quorum_in_one_zone" "1 if the cluster can tolerate the loss of a member, but not that of one of its zones, otherwise 0.";
@@ -246,6 +248,11 @@ pub struct Metrics {
     pub backups_failed: IntCounter,
     /// Whether scheduled backups currently fail, for each cause in [`ErrorKind::ALL`].
     pub backup_errors: [IntGauge; ErrorKind::ALL.len()],
+
+    /// The first expiry among the credentials in use, for each of [`Kind::ALL`].
+    pub(crate) credential_ends: [IntGauge; Kind::ALL.len()],
+    /// The number of credentials that status announces, for each of [`Kind::ALL`].
+    pub(crate) credentials_expiring: [IntGauge; Kind::ALL.len()],
 
     /// Snapshots being sent to peers.
     pub snapshots_out: IntGauge,
@@ -401,6 +408,16 @@ impl Metrics {
             "1 if this node's last attempt at a scheduled backup failed for this reason, otherwise 0.",
             &["reason"],
         )?;
+        let credential_ends = r.gauges(
+            "balsa_credential_end_time_seconds",
+            "First expiry among the tokens or certificates in use, in seconds since the Unix epoch; 0 if there is none.",
+            &["kind"],
+        )?;
+        let credentials_expiring = r.gauges(
+            "balsa_credentials_expiring",
+            "Tokens or certificates in use that expire soon or have expired. Status names them.",
+            &["kind"],
+        )?;
 
         let build = r.gauges("balsa_build_info", "Always 1; the version is in the label.", &["version"])?;
         build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
@@ -432,6 +449,8 @@ impl Metrics {
             backups_sent: backups.with_label_values(&["sent"]),
             backups_failed: backups.with_label_values(&["failed"]),
             backup_errors: ErrorKind::ALL.map(|kind| backup_errors.with_label_values(&[kind.label()])),
+            credential_ends: Kind::ALL.map(|kind| credential_ends.with_label_values(&[kind.label()])),
+            credentials_expiring: Kind::ALL.map(|kind| credentials_expiring.with_label_values(&[kind.label()])),
             fsync_seconds: r.histogram(
                 "balsa_log_fsync_duration_seconds",
                 "Duration of each fdatasync of the log, in seconds.",

@@ -22,6 +22,7 @@ mod cluster_key;
 mod declarations;
 mod disk_probe;
 mod engine_health;
+mod gossip;
 mod inbox;
 mod listeners;
 mod notices;

@@ -9,6 +9,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 use std::fs;
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::time::{Duration, SystemTime};
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
@@ -86,6 +87,66 @@ impl Files {
 async fn lacks_curl() -> bool {
     let missing = Command::new("curl").arg("--version").output().await;
     missing.inspect_err(|_| eprintln!("skipped: curl is not installed")).is_err()
+}
+
+#[tokio::test]
+async fn every_certificate_of_a_chain_is_announced_before_its_end() -> Outcome<()> {
+    if lacks_curl().await {
+        return Ok(());
+    }
+    let files = Files(KeyFiles::new()?);
+    let root = files.authority("root");
+
+    // Only the intermediate CA expires soon.
+    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    params.distinguished_name.push(DnType::CommonName, "middle");
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.not_after = (SystemTime::now() + Duration::from_secs(10 * 86_400)).into();
+    fs::write(files.path("middle.crt"), params.signed_by(&key, &root).unwrap().pem()).unwrap();
+    files.issue("tls", &Issuer::new(params, key), 3000);
+    files.issue("unused", &root, 2001);
+    let chain = ["tls.crt", "middle.crt"].map(|name| fs::read_to_string(files.path(name)).unwrap()).concat();
+    fs::write(files.path("tls.crt"), chain).unwrap();
+    files.replace("clients.crt", &["root.crt", "middle.crt"]);
+    let bundle = ["tls.crt", "unused.crt"].map(|name| fs::read_to_string(files.path(name)).unwrap()).concat();
+    fs::write(files.path("bundle.crt"), bundle).unwrap();
+
+    let clients = files.path("clients.crt");
+    let cluster = files.start_with("--tls", "", &["--etcd-client-ca", clients.to_str().unwrap()]).await?;
+    let etcd = cluster.argument(0, "--etcd-listen")?;
+    files
+        .wait_until_served(&format!("--cacert ca.crt --cert bundle.crt --key tls.key https://{etcd}/version"))
+        .await?;
+
+    let status =
+        format!("--cacert ca.crt -u :{} https://{}/v1/cluster", files.0.admin_token()?, cluster.address(0));
+    let notes = async || Ok(String::from_utf8(files.curl(&status).output().await.unwrap().stdout).unwrap());
+    for (kind, note) in [
+        (
+            "server_certificate",
+            "The certificate `CN=middle` in the setting `tls` of slot 0 expires in 10 days.",
+        ),
+        ("client_ca", "The CA `CN=middle` in the setting `etcd_client_ca` of slot 0 expires in 10 days."),
+        (
+            "client_certificate",
+            "`CN=middle` in the chain of the client certificate of `web` expires in 10 days.",
+        ),
+    ] {
+        eventually(note, WAIT_TIMEOUT, async || {
+            let metrics = cluster.request_ok(0, Request::get("/metrics")).await?.text();
+            let is_counted = metrics.contains(&format!("balsa_credentials_expiring{{kind=\"{kind}\"}} 1\n"));
+            Ok((is_counted && notes().await?.contains(note)).then_some(()))
+        })
+        .await?;
+    }
+
+    files.issue("tls", &root, 3000);
+    files.replace("clients.crt", &["root.crt"]);
+    eventually("the notes to go", WAIT_TIMEOUT, async || {
+        let notes: String = notes().await?;
+        Ok((notes.contains("findings") && !notes.contains("BalsaCertificateEnds")).then_some(()))
+    })
+    .await
 }
 
 #[tokio::test]

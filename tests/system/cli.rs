@@ -3,6 +3,7 @@
 
 mod apply;
 mod context;
+mod end_dates;
 mod every_command;
 mod link;
 mod load;

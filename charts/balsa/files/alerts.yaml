@@ -106,6 +106,7 @@ groups:
         expr: |-
           (
             balsa_disk_available_bytes < 2 * balsa_disk_headroom_bytes
+            or balsa_key_space_used_percent >= 80
             or predict_linear(balsa_disk_available_bytes[6h], 86400) < balsa_disk_headroom_bytes
             and balsa_disk_available_bytes offset 1h
           )
@@ -113,7 +114,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The disk of {{ $labels.instance }} is full, or will be within a day
+          summary: The disk or the quota of {{ $labels.instance }} is nearly full, or will be within a day
           description: If the disks of a majority have less free space than their headroom, writes that need space are rejected. Reads and deletes still work.
           runbook: docs/runbook.md#balsadiskfilling
       - alert: BalsaKeyNotRead
@@ -134,15 +135,28 @@ groups:
           summary: "{{ $labels.instance }} cannot load its certificate files"
           description: The node keeps using the previous certificates, but would fail to restart.
           runbook: docs/runbook.md#balsacertificatenotread
+      # Nodes before 0.7.0 export only the end of their own certificate.
       - alert: BalsaCertificateEnds
-        expr: min by (namespace, job, instance) (balsa_certificate_end_time_seconds > 0) - time() < 14 * 86400
+        expr: |-
+          max by (namespace, job, instance) (balsa_credentials_expiring{kind=~"server_certificate|client_ca"}) > 0
+          or min by (namespace, job, instance) (balsa_certificate_end_time_seconds > 0) - time() < 14 * 86400
+          unless on (namespace, job, instance) balsa_credentials_expiring
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has a certificate that expires within 14 days"
-          description: After that, the node presents a certificate signed by the cluster key, which clients may not trust.
+          summary: "{{ $labels.instance }} has a certificate that expires soon or has expired"
+          description: Clients that depend on it may be unable to connect after its expiry. `balsa status` names it.
           runbook: docs/runbook.md#balsacertificateends
+      - alert: BalsaCredentialEnds
+        expr: max by (namespace, job, kind) (balsa_credentials_expiring{kind!~"server_certificate|client_ca"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A client of {{ $labels.job }} uses a {{ $labels.kind }} that expires soon or has expired"
+          description: The client has no access after the expiry. `balsa status` names it to an administrator.
+          runbook: docs/runbook.md#balsacredentialends
       # The time of the newest backup or, before the first one, the time at which backups were enabled. The rule falls back to its own
       # last value, because a node that restarts while the destination is down knows neither time.
       - record: job:balsa_backup_awaited_since_seconds:max

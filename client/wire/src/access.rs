@@ -119,6 +119,37 @@ pub struct Token {
     pub remaining_ms: Option<u64>,
 }
 
+/// Further fields of each token in `GET /v1/tokens`. Nodes before 0.7.0 send none.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct TokenTimes {
+    /// The time of the token's creation, as Unix time in milliseconds. Absent if it is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_ms: Option<u64>,
+    /// The last time at which a member saw the token, as Unix time in milliseconds. Absent if none has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_used_ms: Option<u64>,
+}
+
+/// A token with its times.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ListedToken {
+    /// The token.
+    #[serde(flatten)]
+    pub token: Token,
+    /// Its creation and its last use.
+    #[serde(flatten)]
+    pub times: TokenTimes,
+}
+
+/// The response to `GET /v1/tokens`, with the times that [`Tokens`] omits.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TokenList {
+    /// The tokens, ordered by name.
+    pub tokens: Vec<ListedToken>,
+}
+
 /// The response to `GET /v1/tokens`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

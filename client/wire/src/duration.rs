@@ -54,6 +54,12 @@ pub fn format_ms(ms: u64) -> String {
     format!("{ms}ms")
 }
 
+/// Formats a duration like [`format_ms`], but in days if it is a whole number of them.
+pub fn format_days(ms: u64) -> String {
+    const DAY_MS: u64 = 86_400_000;
+    if ms > 0 && ms.is_multiple_of(DAY_MS) { format!("{}d", ms / DAY_MS) } else { format_ms(ms) }
+}
+
 /// Formats a duration for display, rounded to seconds, minutes, hours or days.
 pub fn spoken(ms: u64) -> String {
     match ms / 1_000 {

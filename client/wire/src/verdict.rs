@@ -15,8 +15,8 @@ use crate::cluster::{ClusterAnswer, Health, Member, MembershipKind, Phase, quoru
 use crate::duration::spoken;
 pub use findings::{conclude, merge, quorum_of};
 use serde::{Deserialize, Serialize};
-pub use steps::{plugin_command, steps_to_enlarge};
-use steps::{step_for_recovery, steps_for_unreachable, steps_to_free_space};
+pub use steps::{plugin_command, steps_to_enlarge, steps_to_free_space};
+use steps::{step_for_recovery, steps_for_unreachable};
 
 /// The number of log entries by which a responsive member must trail to count as lagging. The alert
 /// `BalsaMemberLags` uses the same threshold.

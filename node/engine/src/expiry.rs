@@ -107,7 +107,7 @@ impl<T: Tickets> Engine<T> {
             return true;
         }
 
-        // Unlogged time matters only to leases and lock waits, which a crash of all members would extend.
+        // Unlogged time matters only to leases, lock waits and tokens, which a crash of all members would extend.
         let Some(due_ms) = self.hints.due_ms else { return false };
         let unlogged_ms = self.clock.unlogged_ms(self.now_ms);
         let is_older_build = |id| self.reported_level(NodeId(id)).unwrap_or(self.level()) < LEADER_TIME_LEVEL;

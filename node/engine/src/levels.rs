@@ -7,7 +7,7 @@
 //!
 //! A write that needs a higher level waits while the raise is still possible, and is rejected as soon as a
 //! member is known not to support it. An upgraded cluster that uses no new feature can therefore always roll
-//! back to an older build.
+//! back to an older build. Beyond [`LAST_AUTOMATIC_LEVEL`], only an explicit request raises the level.
 
 mod raise;
 
@@ -20,6 +20,9 @@ use crate::{Engine, LeaderRoute};
 use balsa_raft::NodeId;
 use balsa_store::FIRST_LEVEL;
 use balsa_store::command::{self, Operation, SetFeatureLevel};
+
+/// The highest level to which a write raises the cluster by needing it.
+pub(crate) const LAST_AUTOMATIC_LEVEL: u32 = 8;
 
 impl<T: Tickets> Engine<T> {
     /// Declares that the cluster has just been bootstrapped, and should start at the highest level that all
@@ -83,7 +86,11 @@ impl<T: Tickets> Engine<T> {
     /// forwarded so that the leader learns of the need.
     pub(super) fn hold_for_level(&mut self, write: PendingWrite<T>) -> Option<PendingWrite<T>> {
         let needed = command::level_of(write.command());
-        let held_by = self.held_by(|reported| reported.is_some_and(|level| level < needed));
+        let mut held_by = self.held_by(|reported| reported.is_some_and(|level| level < needed));
+        if held_by.is_empty() && needed > LAST_AUTOMATIC_LEVEL && !command::is_level_request(write.command())
+        {
+            held_by = format!("an administrator must run `balsa feature-level {needed}`");
+        }
         if !held_by.is_empty() {
             let error = WriteError::FeatureLevel { needed, level: self.level(), held_by };
             self.effects.push(write.fail(error));

@@ -5,11 +5,13 @@ use super::authority::{AuthorityFilter, FRAME_BYTES_MAX};
 use super::delayed_acks::DelayedAcks;
 use super::joined_frames::JoinedFrames;
 use super::router::{Client, Router, router};
+use crate::gossip::Dated;
 use crate::service::{
     self, CLOSE_TIMEOUT, ClientStream, Connection, ConnectionHandler, ConnectionInfo, ListenerState, Service,
     Spawn, may_warn,
 };
 use balsa_tls::Protocols;
+use balsa_tls::provided::Validity;
 use futures_util::{FutureExt, TryFutureExt};
 use hyper::Version;
 use hyper::header::{CONNECTION, HeaderValue};
@@ -131,6 +133,14 @@ impl ConnectionHandler for EtcdApi {
                 "a client's certificate does not authenticate it: it has no common name (CN), or is no longer valid"
             );
         }
+        let _in_use = client.certificate_name.as_deref().and_then(|name| {
+            Some(
+                self.service
+                    .gossip
+                    .presented
+                    .mark(&Dated::of_client(name, &Validity::of_all(&certificates))?),
+            )
+        });
         let certificate_expired = async {
             loop {
                 sleep(CERTIFICATE_INTERVAL).await;

@@ -170,15 +170,28 @@ pub(super) async fn list_tokens(context: RequestContext, head: RequestHead) -> R
     context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
     let view = context.view_for(Permission::Admin, ALL)?;
 
-    let now_ms = context.status().cluster_time_ms;
-    let to_wire = |(id, token): (&String, &balsa_store::Token)| wire::Token {
-        id: id.clone(),
-        name: token.name.clone(),
-        remaining_ms: (token.ends_ms != 0).then(|| token.ends_ms.saturating_sub(now_ms)),
+    let status = context.status();
+    context.service.gossip.sample(&status);
+    let gossip = context.service.gossip.state();
+
+    let to_wire = |(id, token): (&String, &balsa_store::Token)| {
+        let facts = gossip.known.tokens.get(id).copied().unwrap_or_default();
+        let mut times = wire::TokenTimes::default();
+        times.created_ms = facts.created.map(|moment| moment.unix_ms);
+        times.last_used_ms = facts.last_use.map(|moment| moment.unix_ms);
+
+        let remaining_ms = (token.ends_ms != 0).then(|| token.ends_ms.saturating_sub(status.cluster_time_ms));
+        wire::ListedToken {
+            token: wire::Token { id: id.clone(), name: token.name.clone(), remaining_ms },
+            times,
+        }
     };
-    let mut tokens: Vec<wire::Token> = view.access().tokens().iter().map(to_wire).collect();
-    tokens.sort_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
-    Ok(Json(wire::Tokens { tokens }).into_response())
+    let mut tokens: Vec<wire::ListedToken> = view.access().tokens().iter().map(to_wire).collect();
+    drop(gossip);
+
+    // The sort is stable, so the tokens of one name stay ordered by their IDs.
+    tokens.sort_by(|one, other| one.token.name.cmp(&other.token.name));
+    Ok(Json(wire::TokenList { tokens }).into_response())
 }
 
 /// Handles `POST /v1/tokens`, which creates an access token. The response is not recorded for retries,
@@ -207,6 +220,7 @@ pub(super) async fn new_token(
     let digest = Bytes::copy_from_slice(token::digest_of(&text).as_ref());
     let add = AddToken { id: id.clone(), name: name.clone(), digest, ttl_ms: ttl_ms.unwrap_or_default() };
     context.write::<AccessChanged>(Operation::AddToken(add), WriteOptions::default()).await?;
+    context.service.observe_new_token(&id, ttl_ms);
 
     let ttl = request.ttl.as_deref().unwrap_or("none");
     context.audit_change(format!("created token {id} for {name}; ttl: {ttl}"));

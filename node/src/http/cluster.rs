@@ -7,7 +7,7 @@ use super::query::{self, QueryError};
 use super::receive;
 use super::request_id;
 use crate::recent;
-use crate::service::RequestContext;
+use crate::service::{RequestContext, level_note};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -23,8 +23,8 @@ use balsa_wire::access::{Anonymous, Peers, Security};
 use balsa_wire::address::host_and_port;
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{
-    AddMember, ClusterAnswer, FeatureLevel, JoinAnswer, MemberAddress, MembershipAnswer, StoreState,
-    TransferLeadership,
+    AddMember, ClusterAnswer, FeatureLevel, FeatureLevelOrigin, JoinAnswer, MemberAddress, MembershipAnswer,
+    StoreState, TransferLeadership,
 };
 use balsa_wire::history::HistoryStatus;
 use balsa_wire::verdict::topology::Topology;
@@ -54,6 +54,9 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         backup_report.as_ref().and_then(|report| report.finding(&status.peer_backups, recent::now_ms())),
     );
     findings.extend(context.pressure_findings(&view));
+    findings.extend(context.expiry_notes(&view, &status));
+    let level_origin = context.level_origin(&view, &status);
+    findings.extend(level_origin.as_ref().and_then(|origin| level_note(status.feature_level, origin)));
     let verdict = verdict::conclude(quorum, &mut findings);
 
     let outlook = Outlook {
@@ -71,6 +74,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         outlook,
         diagnostics,
         topology,
+        feature_level_origin: level_origin,
         backups: backup_report.map(|report| report.at(recent::now_ms())),
     })
     .into_response())
@@ -123,6 +127,8 @@ struct ClusterResponse {
     diagnostics: Diagnostics,
     topology: Topology,
     history: HistoryStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    feature_level_origin: Option<FeatureLevelOrigin>,
     #[serde(skip_serializing_if = "Option::is_none")]
     backups: Option<BackupStatus>,
 }

@@ -4,6 +4,7 @@ use crate::data_dir::addresses::Addresses;
 use crate::data_dir::identity::{self, Identity};
 use crate::membership::{self, ControlCall, JoinProgress, Member, MembershipSettings};
 use crate::metrics::Metrics;
+use crate::service::Service;
 use crate::shell::{self, Arrival, Handle};
 use balsa_engine::request::AdminRequest;
 use balsa_engine::storage::Space;
@@ -33,18 +34,24 @@ pub(super) async fn serve_control_requests(
     dir: DiskDir,
     slot: u32,
     client_address: String,
-    handle: Handle,
+    service: Arc<Service>,
     inbound: Inbound,
     reports: mpsc::Sender<String>,
 ) {
     while let Some((request, reply_to)) = calls.recv().await {
+        if let Some(response) = super::gossip::receive(&service, &request) {
+            let _ = reply_to.send(response);
+            continue;
+        }
+
         let Ok(Some(own)) = identity::load(&dir) else {
             // Without its identity the node cannot respond. The sender fails to parse the empty response.
             let _ = reply_to.send(Bytes::new());
             continue;
         };
 
-        let action = membership::respond_to_former_member(&dir, &own, &handle.status(), &inbound, &request);
+        let action =
+            membership::respond_to_former_member(&dir, &own, &service.handle.status(), &inbound, &request);
         let response = match action {
             Some(action) => {
                 if let Some(diverged) = action.diverged {

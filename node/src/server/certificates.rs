@@ -3,7 +3,9 @@
 
 use super::ServeError;
 use crate::config::Config;
-use crate::metrics::Metrics;
+use crate::expiry::Kind;
+use crate::gossip::Dated;
+use crate::service::Service;
 use balsa_tls::{ClientCas, ClientTls, OperatorCertificates, ServerCertificate};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +19,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) fn provide(
     config: &Config,
     tls: ClientTls,
-    metrics: Arc<Metrics>,
+    service: Arc<Service>,
 ) -> Result<impl Future<Output = ()> + use<>, ServeError> {
     let own_paths = config.tls.iter().flat_map(|directory| certificate_and_key_in(directory));
     let mut own = Files::new("tls", own_paths, |files| ServerCertificate::parse(&files[0], &files[1]));
@@ -39,7 +41,10 @@ pub(super) fn provide(
                 }),
                 authorities: authorities.valid.clone(),
             });
+            *service.gossip.certificates.lock() = end_dates(own.valid.as_ref(), authorities.valid.as_ref());
         }
+
+        let metrics = &service.metrics;
 
         // A certificate can expire while its file stays the same, so it is checked at every reload.
         let ends = own.valid.as_ref().and_then(|own| own.ends.duration_since(SystemTime::UNIX_EPOCH).ok());
@@ -74,6 +79,15 @@ pub(super) fn provide(
             logged_failure = failure;
         }
     })
+}
+
+/// Lists every certificate of the server's chain and of the clients' CAs.
+fn end_dates(own: Option<&ServerCertificate>, authorities: Option<&ClientCas>) -> Vec<Dated> {
+    let chain = own.into_iter().flat_map(ServerCertificate::validities);
+    let authorities = authorities.into_iter().flat_map(|authorities| &authorities.validities);
+
+    let chain = chain.map(|validity| Dated::of_certificate(Kind::ServerCertificate, &validity));
+    chain.chain(authorities.map(|validity| Dated::of_certificate(Kind::ClientCa, validity))).collect()
 }
 
 /// Returns the paths of the certificate and its private key, under the names of a Kubernetes Secret or of

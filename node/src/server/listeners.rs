@@ -132,10 +132,6 @@ impl Listeners {
             config.kubernetes_audience.clone().map(|audience| Arc::new(ServiceAccounts::new(audience)));
         let recent = Recent::default();
         let inbound = Inbound::default();
-        let mut certificates = JoinSet::new();
-        if let Some(key) = &key {
-            certificates.spawn(super::certificates::provide(config, key.clients.clone(), metrics.clone())?);
-        }
 
         // Both APIs share one service.
         let own_listeners = [&sockets.clients, &sockets.peers].into_iter().chain(&sockets.etcd);
@@ -160,6 +156,11 @@ impl Listeners {
             cluster_name: config.cluster_name.clone(),
             console: config.console(),
         });
+
+        let mut certificates = JoinSet::new();
+        if let Some(key) = &key {
+            certificates.spawn(super::certificates::provide(config, key.clients.clone(), service.clone())?);
+        }
 
         let (stop_clients, stopped) = watch::channel(false);
         let etcd = sockets.etcd.map(|listener| {

@@ -5,7 +5,7 @@ use super::cluster_key::close_when_all_have_it;
 use super::listeners::{Listeners, Queues};
 use super::notices::{self, Notices};
 use super::scrub::Scrub;
-use super::{LocalMember, LockedData, Node, ServeError, background, declarations, disk_probe};
+use super::{LocalMember, LockedData, Node, ServeError, background, declarations, disk_probe, gossip};
 use crate::config::Config;
 use crate::data_dir::addresses::Addresses;
 use crate::data_dir::{identity, incarnation, last_flush};
@@ -68,12 +68,14 @@ pub(super) async fn start(
 
     let (told_removed, removed) = mpsc::unbounded_channel();
     let wiring = startup.wiring(&booted, queues.requests, queues.inputs, &peers, told_removed);
+    let is_new_cluster = wiring.is_new_cluster;
     let engine = startup.start_engine(booted, boot_config, wiring)?;
 
     startup.spawn_membership_tasks(&mut tasks, addresses);
     startup.spawn_key_tasks(&mut tasks, &peers);
     startup.spawn_measurements(&mut tasks, &peers, row_store);
     startup.spawn_notices(&mut tasks, found_diverged, former_members);
+    startup.spawn_gossip(&mut tasks, is_new_cluster);
     startup.spawn_scrub(&mut tasks, log_verifier);
     startup.spawn_announcement(&mut tasks);
     startup.spawn_optional_tasks(&mut tasks)?;
@@ -169,7 +171,7 @@ impl Startup<'_> {
             self.dir.clone(),
             self.member.slot,
             self.settings.client_address.clone(),
-            self.listeners.handle.clone(),
+            self.listeners.service.clone(),
             self.listeners.inbound.clone(),
             report_former_member,
         ));
@@ -309,6 +311,14 @@ impl Startup<'_> {
             sender.clone(),
         ));
         tasks.spawn(notices::finish_join(member.clone(), settings.clone(), handle.clone(), sender));
+    }
+
+    fn spawn_gossip(&self, tasks: &mut JoinSet<()>, is_new_cluster: bool) {
+        let Startup { dir, settings, member, .. } = *self;
+        let service = self.listeners.service.clone();
+        let task =
+            gossip::Task::new(service, dir.clone(), settings.tls.clone(), member.cluster.0, member.node);
+        tasks.spawn(task.run(is_new_cluster));
     }
 
     /// Starts the scrub of the log and the small files, unless scrubbing is off.

@@ -12,12 +12,15 @@ use super::auth::service_accounts::{ServiceAccounts, VerifyError};
 use super::connection::ConnectionInfo;
 use super::error::Error;
 use super::state::Service;
+use crate::expiry::{Kind, SHORT_LIFETIME_MS};
+use crate::gossip::Dated;
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_store::access::{ADMINISTRATORS, ALL, ANONYMOUS, KUBERNETES, Scope};
 use balsa_store::command::{self, EtcdTxn, Forbidden, Operation, Permission, RequestId};
 use balsa_store::{Access, Rights, View};
 use balsa_tls::jwt::{TokenError, VerifiedToken};
 use balsa_tls::{HeldKey, jwt, token};
+use balsa_wire::duration::spoken;
 use balsa_wire::secrets;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -62,6 +65,8 @@ struct Principal {
     cluster_key: Option<(HeldKey, String)>,
     /// The common name of the client certificate, if all certificates share this principal.
     certificate: Option<String>,
+    /// Marks the token as used for as long as the request or its stream lasts.
+    _in_use: Option<Arc<dyn Send + Sync>>,
 }
 
 impl Principal {
@@ -74,6 +79,7 @@ impl Principal {
             expires,
             cluster_key: None,
             certificate: None,
+            _in_use: None,
         }
     }
 
@@ -476,11 +482,15 @@ fn authenticate_access_token(
         return Err(AccessError::InvalidCredentials(format!("token {id} is incomplete or mistyped")));
     }
 
+    // An expired token is marked too, so that status can name a client that has lost its access.
+    let id = id.to_owned();
+    let in_use = service.gossip.tokens.mark(&id);
+
     let now_ms = service.handle.status().cluster_time_ms;
     if token.has_expired(now_ms) {
-        let ago = (now_ms - token.ends_ms) / 1_000;
+        let ago = spoken(now_ms - token.ends_ms);
         return Err(AccessError::InvalidCredentials(format!(
-            "token {id} of `{}` expired {ago} s ago, according to the cluster's clock",
+            "token {id} of `{}` expired {ago} ago, according to the cluster's clock",
             token.name
         )));
     }
@@ -488,7 +498,7 @@ fn authenticate_access_token(
     // Convert the expiry from cluster time to this node's clock, so that a stream can check it cheaply.
     let expires =
         (token.ends_ms != 0).then(|| Instant::now() + Duration::from_millis(token.ends_ms - now_ms));
-    Ok(Principal { token: id.to_owned(), ..Principal::without_token(&token.name, expires) })
+    Ok(Principal { token: id, _in_use: Some(in_use), ..Principal::without_token(&token.name, expires) })
 }
 
 /// Handles credentials that are not Balsa's, such as those for a proxy in front of this node.
@@ -508,7 +518,9 @@ fn authenticate_jwt(service: &Service, secret: &str) -> Result<Principal, Access
     let invalid = |why: TokenError| AccessError::InvalidCredentials(format!("invalid token: {why}"));
     let expiry_of = |verified: &VerifiedToken| Some(Instant::now() + verified.left());
     let account = |verified: VerifiedToken| {
-        Principal::without_token(&format!("{KUBERNETES}{}", verified.name), expiry_of(&verified))
+        let name = format!("{KUBERNETES}{}", verified.name);
+        let in_use = mark_account_token(service, &name, &verified);
+        Principal { _in_use: in_use, ..Principal::without_token(&name, expiry_of(&verified)) }
     };
 
     // Try the cache of verified service account tokens first, because it avoids parsing the token.
@@ -534,4 +546,22 @@ fn authenticate_jwt(service: &Service, secret: &str) -> Result<Principal, Access
         VerifyError::Invalid(why) => invalid(why),
         VerifyError::Unverifiable(why) => AccessError::Unverifiable(why),
     })
+}
+
+/// Marks a service account's token as used, unless it is one of the short-lived ones that the kubelet renews.
+fn mark_account_token(service: &Service, name: &str, token: &VerifiedToken) -> Option<Arc<dyn Send + Sync>> {
+    let begins_ms = token.issued?.saturating_mul(1_000);
+    let ends_ms = token.ends.saturating_mul(1_000);
+    if ends_ms.saturating_sub(begins_ms) <= SHORT_LIFETIME_MS {
+        return None;
+    }
+
+    let kind = Kind::ServiceAccountToken;
+    Some(service.gossip.presented.mark(&Dated {
+        kind,
+        name: name.to_owned(),
+        detail: String::new(),
+        begins_ms,
+        ends_ms,
+    }))
 }

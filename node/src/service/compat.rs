@@ -3,6 +3,7 @@
 
 use super::context::{RequestContext, within_grace};
 use super::error::Error;
+use super::level_origin::Cause;
 use balsa_engine::request::WriteError;
 use balsa_store::EFFECTS_LEVEL;
 use balsa_store::access::Scope;
@@ -51,8 +52,14 @@ impl RequestContext {
     async fn try_raise_effects_level(&self, operation: &Operation) -> Result<(), Error> {
         // Leave half of the timeout for the operation itself.
         let deadline = self.trace.started + self.timeout / 2;
+        let raise = self.foresee_raise(EFFECTS_LEVEL);
         match within_grace(deadline, self.service.handle.raise_level(EFFECTS_LEVEL, deadline)).await? {
-            Ok(()) => Ok(()),
+            Ok(()) => {
+                if let Some(at) = raise {
+                    self.observe_raise(EFFECTS_LEVEL, at, Cause::Write(operation));
+                }
+                Ok(())
+            }
             Err(error @ WriteError::FeatureLevel { .. }) if matches!(operation, Operation::GrantLease(_)) => {
                 Err(error.into())
             }

@@ -14,7 +14,8 @@
 //!    `stream_meter` does that for streams.
 //!
 //! `health` has the liveness and readiness checks, `store_size` reports the use of storage, and `leader`
-//! detects a lasting loss of the leader. Every failure is an `Error`.
+//! detects a lasting loss of the leader. `end_dates` announces expiring credentials, and `level_origin` explains
+//! the feature level. Every failure is an `Error`.
 
 mod auth;
 mod backup;
@@ -24,10 +25,12 @@ mod compat;
 mod connection;
 mod context;
 mod declared_rules;
+mod end_dates;
 mod error;
 mod health;
 mod key_hash;
 mod leader;
+mod level_origin;
 mod limits;
 mod listener;
 mod locks;
@@ -64,6 +67,7 @@ pub use context::Consistency;
 pub(crate) use context::RequestContext;
 pub(crate) use declared_rules::DeclaredRules;
 pub(crate) use error::{Error, ErrorReport};
+pub(crate) use level_origin::level_note;
 pub(crate) use limits::admission::WritePermit;
 pub(crate) use limits::response_budget::{LARGE_BYTES, LARGE_MULTIPLEXED_BYTES};
 pub(crate) use limits::unread::UnreadGuard;

@@ -18,6 +18,7 @@ use super::telemetry::audit::{AuditLog, Entry};
 use super::telemetry::trace::{Notes, RequestSummary, RequestTrace, SlowLog};
 use super::telemetry::traffic::TrafficLog;
 use crate::fair::{Budget, Holder};
+use crate::gossip::Gossip;
 use crate::metrics::Metrics;
 use crate::recent::Recent;
 use crate::shell::Handle;
@@ -184,6 +185,7 @@ pub struct Service {
     pub(super) renewals: Arc<super::renewals::Renewals>,
     /// The state of scheduled backups, if they are enabled.
     pub(crate) scheduled_backups: ArcSwapOption<BackupReport>,
+    pub(crate) gossip: Gossip,
     pub(super) leader: LeaderMonitor,
     audit: AuditLog,
     slow_log: SlowLog,
@@ -204,6 +206,7 @@ impl Service {
             passwords: Passwords::new(),
             renewals: Arc::default(),
             scheduled_backups: ArcSwapOption::empty(),
+            gossip: Gossip::default(),
             open_connections,
             leader: LeaderMonitor::default(),
             audit: AuditLog::new(),

@@ -4,6 +4,7 @@ use super::auth::access_error::AccessError;
 use super::caller::Caller;
 use super::context::{RequestContext, within_grace};
 use super::error::Error;
+use super::level_origin::Cause;
 use super::limits::admission::WritePermit;
 use super::renewals::{Renewal, tolerable_delay};
 use super::telemetry::audit::Deletion;
@@ -208,6 +209,8 @@ impl RequestContext {
             let status = self.status();
             status.leader.is_some() && status.leader == status.node
         };
+        let level = command.required_level();
+        let raise = self.foresee_raise(level);
         let handle = &self.service.handle;
         let _pending = GaugeGuard::new(&self.service.metrics.proposals_pending);
         let mut progress = WriteProgress::start();
@@ -236,6 +239,13 @@ impl RequestContext {
 
         let succeeded = matches!(reply, Ok(Ok(_)));
         self.record_proposal(&progress, was_leader, succeeded);
+
+        // A write can raise the level, and then fail.
+        if let (Some(at), Some(operation)) = (raise, &command.operation)
+            && (succeeded || self.status().feature_level >= level)
+        {
+            self.observe_raise(level, at, Cause::Write(operation));
+        }
         Ok(reply??)
     }
 

@@ -279,7 +279,7 @@ impl Writer {
         gauges::set_digests(&self.metrics, self.store.stage().digests());
 
         // The gauge still has the previous state, so a change to undamaged is a completed repair.
-        let is_damaged = store.damage().is_some();
+        let is_damaged = store.damage().is_some() && !store.is_discarded();
         if !is_damaged && self.metrics.store_damaged.get() != 0 {
             self.metrics.store_repairs.inc();
         }

@@ -95,14 +95,18 @@ pub fn membership(voter: bool) -> MembershipKind {
 pub fn diagnostics(status: &Status) -> Diagnostics {
     let mut faults = Vec::new();
     for member in &status.members {
-        if let Some(fault) = member.impairment.map(fault_of)
-            && fault != Fault::StoreDamaged
-        {
-            faults.push(MemberFault { id: member.id.to_string(), fault });
+        let other = member.impairment.map(fault_of).filter(|fault| *fault != Fault::StoreDamaged);
+        let mut own = Vec::from_iter(other);
+
+        // The engine replaces a store that it has deleted for a snapshot as it would a damaged one.
+        let awaits_snapshot =
+            status.leader.is_some() && member.space.is_some_and(|space| space.has_discarded_store);
+        if member.is_damaged && !awaits_snapshot {
+            own.push(Fault::StoreDamaged);
+        } else if member.is_damaged && own.is_empty() {
+            own.push(Fault::Behind);
         }
-        if member.is_damaged {
-            faults.push(MemberFault { id: member.id.to_string(), fault: Fault::StoreDamaged });
-        }
+        faults.extend(own.into_iter().map(|fault| MemberFault { id: member.id.to_string(), fault }));
     }
     Diagnostics { faults, store_bytes: status.store_bytes }
 }

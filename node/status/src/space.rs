@@ -3,9 +3,12 @@
 use balsa_engine::status::{MemberStatus, Shortfall, Status};
 use balsa_store::HistorySize;
 use balsa_wire::cluster::ClusterAnswer;
-use balsa_wire::verdict::{self, DISK_FILLING, Finding, Place, Step};
+use balsa_wire::verdict::{self, DISK_FILLING, Diagnostics, Finding, Place, Step};
 
-/// Names the space that a member lacks, and says how to free the history wherever it takes most of the store.
+/// The share of their space from which the keys get a note. The alert `BalsaDiskFilling` has the same threshold.
+const FILLING_PERCENT: u64 = 80;
+
+/// Names the space that a member lacks, and announces keys and history that take most of their space.
 pub fn add_findings(status: &Status, cluster: &ClusterAnswer, place: &Place, findings: &mut Vec<Finding>) {
     for member in status.members.iter().filter(|member| member.impairment.is_some()) {
         // The findings about a member's faults are the ones that name only that member.
@@ -16,6 +19,55 @@ pub fn add_findings(status: &Status, cluster: &ClusterAnswer, place: &Place, fin
         }
     }
 
+    add_history_advice(status, findings);
+    findings.extend(filling_note(status, cluster, place));
+}
+
+/// Returns the share of the tightest limit that the keys take, in percent. The limits are the quota, and the disks
+/// of the members that can still hold the keys.
+pub fn used_percent(status: &Status) -> u64 {
+    let Some(space) = &status.space else { return 0 };
+    let key_bytes = space.history.key_bytes;
+
+    let disks = status.members.iter().filter_map(|member| Some(member.space?.recent_capacity_bytes));
+    let limit_bytes = disks.filter(|bytes| *bytes > key_bytes).fold(space.capacity_bytes, u64::min);
+    key_bytes.saturating_mul(100) / limit_bytes.max(1)
+}
+
+/// Announces keys that will soon reach the quota or fill a disk.
+fn filling_note(status: &Status, cluster: &ClusterAnswer, place: &Place) -> Option<Finding> {
+    let percent = used_percent(status);
+    let key_bytes = status.space.as_ref()?.history.key_bytes;
+    if percent < FILLING_PERCENT || status.storage_full.is_some() {
+        return None;
+    }
+
+    let is_filling = |member: &&MemberStatus| {
+        member.space.is_some_and(|space| {
+            key_bytes.saturating_mul(100) / space.capacity_bytes.max(1) >= FILLING_PERCENT
+        })
+    };
+    let slots: Vec<u32> = status.members.iter().filter(is_filling).map(|member| member.slot).collect();
+    let members = Vec::from_iter(cluster.members.iter().filter(|member| slots.contains(&member.slot)));
+
+    let limit = if members.is_empty() {
+        "`quota_bytes`, which you can raise"
+    } else {
+        "the space that a disk has for them"
+    };
+    let sentence = format!(
+        "The keys take {} MiB, or {percent}% of {limit}. Once they fill that on a quorum, new data is rejected.",
+        key_bytes.div_ceil(1 << 20)
+    );
+    Some(Finding::note(
+        DISK_FILLING,
+        sentence,
+        verdict::steps_to_free_space(&members, &Diagnostics::default(), place),
+    ))
+}
+
+/// Says how to free the history wherever it takes most of the store.
+fn add_history_advice(status: &Status, findings: &mut Vec<Finding>) {
     let Some(space) = &status.space else { return };
     let Some(step) = step_to_compact(&space.history) else { return };
     let mut about_disks = findings.iter_mut().filter(|finding| finding.code == DISK_FILLING).peekable();

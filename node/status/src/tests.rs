@@ -206,3 +206,15 @@ fn another_fault_does_not_hide_a_damaged_store() {
     let faults: Vec<Fault> = diagnostics(&status).faults.iter().map(|found| found.fault).collect();
     assert_eq!(faults, [Fault::DiskFull, Fault::StoreDamaged]);
 }
+
+#[test]
+fn a_store_that_was_deleted_for_a_snapshot_is_not_called_damaged() {
+    let mut status = status("up up behind");
+    let member = &mut status.members[2];
+    (member.impairment, member.is_damaged) = (Some(Impairment::StoreDamaged), true);
+    let faults = |status: &Status| Vec::from_iter(diagnostics(status).faults.iter().map(|found| found.fault));
+    assert_eq!(faults(&status), [Fault::StoreDamaged]);
+
+    status.members[2].space.get_or_insert_default().has_discarded_store = true;
+    assert_eq!(faults(&status), [Fault::Behind]);
+}

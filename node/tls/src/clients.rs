@@ -392,7 +392,7 @@ impl Signer {
             .with_protocol_versions(DEFAULT_VERSIONS)?;
         let builder = match &provided.authorities {
             Some(authorities) if protocols == Protocols::Http1AndHttp2 => {
-                builder.with_client_cert_verifier(Arc::clone(&authorities.0))
+                builder.with_client_cert_verifier(Arc::clone(&authorities.verifier))
             }
             _ => builder.with_no_client_auth(),
         };

@@ -47,6 +47,8 @@ pub struct VerifiedToken {
     pub name: String,
     /// The expiry time, in seconds since the Unix epoch.
     pub ends: u64,
+    /// The time of issue, if the token states it, in seconds since the Unix epoch.
+    pub issued: Option<u64>,
     /// The cluster key that signed an administrator token, or `None` for a service account token.
     pub key: Option<KeyId>,
 }
@@ -118,13 +120,16 @@ struct Claims {
     iss: String,
     sub: String,
     exp: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    iat: Option<u64>,
 }
 
 /// Issues an administrator token that is valid for one hour. `name` identifies the administrator in logs.
 pub fn admin_token(keys: &ClusterKeys, name: &str) -> io::Result<String> {
     let key = keys.first();
     let exp = get_current_timestamp() + ADMIN_TOKEN_LIFETIME_S;
-    let claims = serde_json::to_string(&Claims { iss: ISSUER.to_owned(), sub: name.to_owned(), exp })?;
+    let claims =
+        serde_json::to_string(&Claims { iss: ISSUER.to_owned(), sub: name.to_owned(), exp, iat: None })?;
     let header =
         format!("{{\"alg\":\"ES256\",\"typ\":\"JWT\",\"kid\":\"{}\"}}", crate::key::name(&key.public));
     let message = format!("{}.{}", url_safe(header.as_bytes()), url_safe(claims.as_bytes()));
@@ -158,8 +163,8 @@ pub(crate) fn administrator(keys: &[Key], token: &str) -> Result<Option<Verified
     let mut validation = Validation::new(Algorithm::ES256);
     validation.set_issuer(&[ISSUER]);
     validation.validate_nbf = true;
-    let Claims { sub, exp, .. } = check(token, &DecodingKey::from_ec_der(key.point()), &validation)?;
-    Ok(Some(VerifiedToken { name: sub, ends: exp, key: Some(key.id) }))
+    let Claims { sub, exp, iat, .. } = check(token, &DecodingKey::from_ec_der(key.point()), &validation)?;
+    Ok(Some(VerifiedToken { name: sub, ends: exp, issued: iat, key: Some(key.id) }))
 }
 
 /// Verifies Kubernetes service account tokens against the API server's signing keys and a required audience.
@@ -216,13 +221,13 @@ impl ServiceAccountKeys {
             DecodingKeyKind::SecretOrDer(_) => Algorithm::ES256,
         };
         let validation = Validation { algorithms: vec![algorithm], ..self.validation.clone() };
-        let Claims { sub, exp, .. } = check(token, &key, &validation)?;
+        let Claims { sub, exp, iat, .. } = check(token, &key, &validation)?;
 
         let account = sub.strip_prefix("system:serviceaccount:").and_then(|name| name.split_once(':'));
         let (namespace, account) = account.ok_or_else(|| {
             TokenError::Wrong(format!("it belongs to `{sub}`, which is not a service account"))
         })?;
-        Ok(VerifiedToken { name: format!("{namespace}/{account}"), ends: exp, key: None })
+        Ok(VerifiedToken { name: format!("{namespace}/{account}"), ends: exp, issued: iat, key: None })
     }
 }
 

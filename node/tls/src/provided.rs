@@ -15,8 +15,10 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{self, RootCertStore};
 use x509_parser::oid_registry::{OID_EC_P256, OID_NIST_EC_P384, OID_SIG_ED25519};
 use x509_parser::public_key::PublicKey;
+use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Version;
 
+const SUBJECT_CHARS_MAX: usize = 128;
 const SUPPORTED_KEYS: &str =
     "use RSA with 2048 to 4096 bits, ECDSA with the named curve P-256 or P-384, or Ed25519";
 
@@ -46,7 +48,36 @@ pub struct ServerCertificate {
 /// The certificate authorities that verify client certificates. Clients without a certificate may still
 /// connect.
 #[derive(Clone, Debug)]
-pub struct ClientCas(pub(crate) Arc<dyn ClientCertVerifier>);
+pub struct ClientCas {
+    pub(crate) verifier: Arc<dyn ClientCertVerifier>,
+    /// The validity of each CA certificate.
+    pub validities: Vec<Validity>,
+}
+
+/// A certificate's subject and period of validity.
+#[derive(Clone, Debug)]
+pub struct Validity {
+    /// The distinguished name, shortened if it is very long.
+    pub subject: String,
+    /// The start of the period, as Unix time in milliseconds.
+    pub begins_ms: u64,
+    /// The end of the period, as Unix time in milliseconds.
+    pub ends_ms: u64,
+}
+
+impl Validity {
+    /// Returns the validity of each certificate that can be parsed.
+    pub fn of_all(certificates: &[CertificateDer<'_>]) -> Vec<Validity> {
+        let ms = |time: ASN1Time| time.timestamp().max(0).unsigned_abs().saturating_mul(1_000);
+        let parsed = certificates.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok());
+        let validity = parsed.map(|(_, certificate)| Validity {
+            subject: certificate.subject().to_string().chars().take(SUBJECT_CHARS_MAX).collect(),
+            begins_ms: ms(certificate.validity().not_before),
+            ends_ms: ms(certificate.validity().not_after),
+        });
+        validity.collect()
+    }
+}
 
 impl ServerCertificate {
     /// Parses a certificate chain and a private key from PEM. The key must match the first certificate.
@@ -85,6 +116,11 @@ impl ServerCertificate {
             has_alternative_names,
             is_default: false,
         })
+    }
+
+    /// Returns the validity of each certificate in the chain.
+    pub fn validities(&self) -> Vec<Validity> {
+        Validity::of_all(&self.certified.cert)
     }
 
     /// Returns the reason why every client would reject this certificate at `now`, if there is one.
@@ -152,20 +188,22 @@ impl ClientCas {
             tracing::warn!(why, "the clients of a CA cannot authenticate");
         }
 
+        let validities = Validity::of_all(&certificates);
         let mut roots = RootCertStore::empty();
         for certificate in certificates {
             roots.add(certificate).map_err(io::Error::other)?;
         }
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(ring::default_provider()));
-        verifier.allow_unauthenticated().build().map(ClientCas).map_err(io::Error::other)
+        let verifier = verifier.allow_unauthenticated().build().map_err(io::Error::other)?;
+        Ok(ClientCas { verifier, validities })
     }
 
     /// Returns the common name of a client certificate, if its chain is currently valid under one of these
     /// CAs.
     pub(crate) fn name_in(&self, chain: &[CertificateDer<'_>]) -> Option<String> {
         let (own, intermediates) = chain.split_first()?;
-        self.0.verify_client_cert(own, intermediates, UnixTime::now()).ok()?;
+        self.verifier.verify_client_cert(own, intermediates, UnixTime::now()).ok()?;
 
         let (_, own) = x509_parser::parse_x509_certificate(own).ok()?;
         own.subject().iter_common_name().next()?.as_str().ok().map(str::to_owned)

@@ -37,6 +37,21 @@ tests:
       - {eval_time: 15m10s, alertname: BalsaDigestMismatch}
       - {eval_time: 30m, alertname: BalsaDigestMismatch}
 
+  - name: keys near their limit on a large disk
+    interval: 1m
+    input_series:
+      - {series: 'balsa_key_space_used_percent{namespace="n", job="j", instance="a"}', values: 80x20}
+      - {series: 'balsa_key_space_used_percent{namespace="n", job="j", instance="b"}', values: 79x20}
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: BalsaDiskFilling
+        exp_alerts:
+          - exp_labels: {namespace: n, job: j, instance: a, severity: warning}
+            exp_annotations:
+              summary: The disk or the quota of a is nearly full, or will be within a day
+              description: If the disks of a majority have less free space than their headroom, writes that need space are rejected. Reads and deletes still work.
+              runbook: docs/runbook.md#balsadiskfilling
+
   - name: no leader
     interval: 5s
     input_series:
@@ -171,7 +186,7 @@ tests:
         exp_alerts:
           - exp_labels: {namespace: n, job: j, instance: a, severity: warning}
             exp_annotations:
-              summary: The disk of a is full, or will be within a day
+              summary: The disk or the quota of a is nearly full, or will be within a day
               description: If the disks of a majority have less free space than their headroom, writes that need space are rejected. Reads and deletes still work.
               runbook: docs/runbook.md#balsadiskfilling
       - eval_time: 30m
@@ -214,22 +229,42 @@ tests:
               description: The node keeps using the previous certificates, but would fail to restart.
               runbook: docs/runbook.md#balsacertificatenotread
 
-  - name: a node that has a certificate that expires within 14 days
+  - name: credentials that expire soon, also on an older node
     interval: 10s
     input_series:
-      - {series: 'balsa_certificate_end_time_seconds{namespace="n", job="j", instance="a"}', values: 1000000x60}
+      - {series: 'balsa_certificate_end_time_seconds{namespace="n", job="j", instance="old"}', values: 1000000x60}
       - {series: 'balsa_certificate_end_time_seconds{namespace="n", job="j", instance="b"}', values: 2000000x60}
       - {series: 'balsa_certificate_end_time_seconds{namespace="n", job="j", instance="c"}', values: 0x60}
+      # A short-lived certificate is not due yet.
+      - {series: 'balsa_certificate_end_time_seconds{namespace="n", job="j", instance="d"}', values: 400000x60}
+      - {series: 'balsa_credentials_expiring{namespace="n", job="j", instance="d", kind="server_certificate"}', values: 0x60}
+      - {series: 'balsa_credentials_expiring{namespace="n", job="j", instance="d", kind="token"}', values: 1x60}
+      - {series: 'balsa_credentials_expiring{namespace="n", job="j", instance="e", kind="token"}', values: 1x60}
+      - {series: 'balsa_credentials_expiring{namespace="n", job="j", instance="e", kind="client_ca"}', values: 1x60}
     alert_rule_test:
       - {eval_time: 4m, alertname: BalsaCertificateEnds}
+      - {eval_time: 4m, alertname: BalsaCredentialEnds}
       - eval_time: 6m
         alertname: BalsaCertificateEnds
         exp_alerts:
-          - exp_labels: {namespace: n, job: j, instance: a, severity: warning}
+          - exp_labels: {namespace: n, job: j, instance: old, severity: warning}
             exp_annotations:
-              summary: a has a certificate that expires within 14 days
-              description: After that, the node presents a certificate signed by the cluster key, which clients may not trust.
+              summary: old has a certificate that expires soon or has expired
+              description: Clients that depend on it may be unable to connect after its expiry. `balsa status` names it.
               runbook: docs/runbook.md#balsacertificateends
+          - exp_labels: {namespace: n, job: j, instance: e, severity: warning}
+            exp_annotations:
+              summary: e has a certificate that expires soon or has expired
+              description: Clients that depend on it may be unable to connect after its expiry. `balsa status` names it.
+              runbook: docs/runbook.md#balsacertificateends
+      - eval_time: 6m
+        alertname: BalsaCredentialEnds
+        exp_alerts:
+          - exp_labels: {namespace: n, job: j, kind: token, severity: warning}
+            exp_annotations:
+              summary: A client of j uses a token that expires soon or has expired
+              description: The client has no access after the expiry. `balsa status` names it to an administrator.
+              runbook: docs/runbook.md#balsacredentialends
 
   - name: two members hold different states while much is written
     interval: 10s

@@ -35,6 +35,23 @@ async fn a_bulk_write_warns_only_if_its_undo_will_not_fit() -> Outcome<()> {
 }
 
 #[tokio::test]
+async fn keys_near_the_quota_are_announced_before_a_write_is_rejected() -> Outcome<()> {
+    for (keys, is_announced) in [(24, false), (29, true)] {
+        let store = small_store(keys).await?;
+        store.sh("$balsa import shop/ good.env; $balsa put light 1", "").await?;
+        eventually("the metric to count the keys", WAIT_TIMEOUT, async || {
+            let percent = store.cluster.metric(0, "balsa_key_space_used_percent").await?;
+            Ok((percent >= u64::from(keys) * 500_000 * 100 / (16 << 20)).then_some(()))
+        })
+        .await?;
+
+        let (_, notes) = store.sh("$balsa status --check", "").await?;
+        assert_eq!(notes.contains("% of `quota_bytes`, which you can raise"), is_announced, "{notes}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn deleted_values_make_room_for_later_writes() -> Outcome<()> {
     let store = small_store(20).await?;
     store.sh("$balsa import old/ good.env; $balsa delete-prefix old/; $balsa get old/k1 --at 1", "").await?;

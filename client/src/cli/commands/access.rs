@@ -4,9 +4,11 @@ use crate::cli::args::{RoleCommand, TokenCommand, prefix};
 use crate::cli::error::CliError;
 use crate::cli::output::{Output, hints};
 use crate::{Client, RolesVersion, WriteError};
+use balsa_wire::access::ListedToken;
 use balsa_wire::access::{PutRole, Right, RoleState, Roles, Rule};
-use balsa_wire::duration::format_ms;
+use balsa_wire::duration::format_days;
 use balsa_wire::problem::Code;
+use balsa_wire::time;
 use std::time::Instant;
 
 /// The built-in role that every caller has, even without a token.
@@ -185,18 +187,9 @@ async fn earlier_credentials(client: &Client, roles: &[RoleState]) -> Result<Opt
 pub(super) async fn token(client: &Client, output: &Output, command: TokenCommand) -> Result<(), CliError> {
     match command {
         TokenCommand::List => {
-            let tokens = client.tokens().await?;
-            output.print_response(&tokens, || {
-                let lines = tokens.tokens.iter().map(|token| {
-                    let left = match token.remaining_ms {
-                        None => "until revoked".to_owned(),
-                        Some(0) => "ended".to_owned(),
-                        Some(ms) => roughly(ms),
-                    };
-                    format!("{}\t{}\t{left}", token.id, token.name)
-                });
-                lines.collect::<Vec<_>>().join("\n")
-            });
+            let list = client.tokens_with_times().await?;
+            output
+                .print_response(&list, || list.tokens.iter().map(token_line).collect::<Vec<_>>().join("\n"));
         }
         TokenCommand::New { name, ttl } => {
             let created = client.new_token(&name, ttl).await?;
@@ -225,14 +218,27 @@ pub(super) async fn token(client: &Client, output: &Output, command: TokenComman
     Ok(())
 }
 
+fn token_line(ListedToken { token, times }: &ListedToken) -> String {
+    let left = match token.remaining_ms {
+        None => "until revoked".to_owned(),
+        Some(0) => "ended".to_owned(),
+        Some(ms) => roughly(ms),
+    };
+    let created =
+        times.created_ms.map_or("creation unknown".to_owned(), |ms| format!("created {}", time::format(ms)));
+    let used =
+        times.last_used_ms.map_or("no use seen".to_owned(), |ms| format!("last used {}", time::format(ms)));
+    format!("{}\t{}\t{left}\t{created}\t{used}", token.id, token.name)
+}
+
 fn role_line(role: &RoleState) -> String {
     format!("{}\t{}\t{}", role.role, rules(&role.allow), role.members.join(","))
 }
 
 /// Formats a duration, rounded down to the largest unit that gives a count of at least two.
 fn roughly(ms: u64) -> String {
-    let unit = [3_600_000, 60_000, 1_000].into_iter().find(|unit| ms >= 2 * unit).unwrap_or(1);
-    format_ms(ms / unit * unit)
+    let unit = [86_400_000, 3_600_000, 60_000, 1_000].into_iter().find(|unit| ms >= 2 * unit).unwrap_or(1);
+    format_days(ms / unit * unit)
 }
 
 /// Formats permission rules in the syntax of `--allow`.

@@ -3,9 +3,11 @@
 mod backups;
 
 use crate::Client;
+use crate::ReadError;
 use crate::cli::args::{Format, StatusArgs};
-use crate::cli::error::CliError;
+use crate::cli::error::{CliError, is_rejection};
 use crate::cli::output::Output;
+use crate::cli::process::service::StateLog;
 use crate::cli::requests::identity;
 use crate::client::NodeStatus;
 use crate::error::Cause;
@@ -14,7 +16,7 @@ use backups::Backups;
 use balsa_wire::access::Security;
 use balsa_wire::address;
 use balsa_wire::backup_status::{BACKUP_OLD, BackupStatus};
-use balsa_wire::cluster::{Health, Member, Phase, Role};
+use balsa_wire::cluster::{FeatureLevelOrigin, Health, Member, Phase, Role};
 use balsa_wire::verdict::{
     Finding, Outlook, Place, Tone, Verdict, conclude, feature_level_advice, judge, merge, quorum_of,
 };
@@ -38,17 +40,26 @@ pub(super) const REMOVED: &str =
     "this node is no longer a member, so its status is out of date; query another node with --endpoints";
 
 pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -> Result<(), CliError> {
+    let mut log = StateLog::default();
     loop {
         let poll = query_all(client, output.format()).await;
         let mut report = match best(&poll.responses) {
             Some(NodeStatus { state, raw }) => NodeStatus { state: state.clone(), raw: raw.clone() },
             None if args.watch => {
-                output.note("no node answers");
+                match poll.silent.iter().find(|(_, why)| is_rejection(why)) {
+                    Some((_, why)) => log.failure(
+                        output,
+                        "cannot read the status",
+                        &ReadError { cause: why.clone() }.into(),
+                    ),
+                    None => log.state(output, "no node answers"),
+                }
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
             None => client.status_with_json().await?, // retry until the timeout: a node may be starting
         };
+        log = StateLog::default();
         if args.watch && output.is_terminal() {
             output.bytes(CLEAR_SCREEN);
         }
@@ -334,6 +345,12 @@ fn print_verdict(output: &Output, report: &NodeStatus, verdict: &Verdict, findin
     }
     let advice = feature_level_advice(&report.state).filter(|_| verdict.tone == Tone::Good);
     lines.extend(advice.clone());
+
+    // A recent raise by a write already has a note.
+    let origin = FeatureLevelOrigin::deserialize(&report.raw["feature_level_origin"]).ok();
+    let origin = origin.map(|it| it.describe(report.state.feature_level));
+    let new_origin = origin.filter(|origin| !lines.contains(origin));
+    lines.extend(new_origin);
 
     let summary = lines.iter().map(|line| output.escaped(line)).collect::<Vec<_>>().join("\n");
     if output.is_terminal() {

@@ -233,7 +233,7 @@ pub(super) fn steps_to_restore(member: &Member, place: &Place) -> Vec<Step> {
 
 /// Returns the troubleshooting steps that free disk space. `low` lists the members whose disks are nearly
 /// full, and is empty if only the storage quota is reached.
-pub(super) fn steps_to_free_space(low: &[&Member], diagnostics: &Diagnostics, place: &Place) -> Vec<Step> {
+pub fn steps_to_free_space(low: &[&Member], diagnostics: &Diagnostics, place: &Place) -> Vec<Step> {
     let mut steps = steps_to_enlarge(low, place);
     let deleting_may_help =
         low.is_empty() || diagnostics.store_bytes.is_none_or(|bytes| bytes >= SMALL_STORE_BYTES);

@@ -62,6 +62,23 @@ fn the_level_is_raised_for_a_write_once_all_members_reach_it() {
 }
 
 #[test]
+fn beyond_the_last_automatic_level_only_an_explicit_request_raises_it() {
+    let next = crate::levels::LAST_AUTOMATIC_LEVEL + 1;
+    let mut node = Node::starting(1, EngineConfig { feature_level: next, ..config() }).takes_over(1);
+    node.pass(300, &[]);
+    let deadline_ms = node.now_ms + 1_000;
+
+    let command = Bytes::from(vec![next as u8, 0, 0, 0, 0, 0, 0, 0, 0]);
+    node.give(Event::Write { ticket: 7, command, repeatable: true, deadline_ms });
+    assert_eq!(rejection(&node), (next, 1, "an administrator must run `balsa feature-level 9`"));
+
+    let command = balsa_store::command::encode_level_request(next);
+    node.give(Event::Write { ticket: 8, command, repeatable: true, deadline_ms });
+    node.pass(300, &[]);
+    assert_eq!(level(&node), next);
+}
+
+#[test]
 fn without_a_write_that_needs_it_the_level_stays_so_that_an_older_build_can_come_back() {
     let mut node = Node::leading(3);
     introduces(&mut node, 2, 2);

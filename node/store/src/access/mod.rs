@@ -76,6 +76,8 @@ impl Token {
 pub struct Access {
     roles: BTreeMap<String, Role>,
     tokens: BTreeMap<String, Token>,
+    /// The tokens' expiry times in order, computed on first use.
+    token_ends_ms: OnceLock<Vec<u64>>,
     users: Arc<BTreeMap<String, User>>,
     /// All user names and service account patterns that any role lists. The map is shared, so that a token
     /// change does not copy it.
@@ -109,6 +111,7 @@ impl Default for Access {
         let mut access = Access {
             roles: built_in_roles(),
             tokens: BTreeMap::new(),
+            token_ends_ms: OnceLock::new(),
             users: Arc::default(),
             members: Arc::default(),
             anonymous: Arc::clone(&EVERYTHING),
@@ -150,6 +153,14 @@ impl Access {
     /// Returns all tokens by ID.
     pub fn tokens(&self) -> &BTreeMap<String, Token> {
         &self.tokens
+    }
+
+    /// Returns the first expiry of a token after `now_ms`.
+    pub(crate) fn next_token_end_ms(&self, now_ms: u64) -> Option<u64> {
+        let ends_ms = self.token_ends_ms.get_or_init(|| {
+            Vec::from_iter(BTreeSet::from_iter(self.tokens.values().map(|token| token.ends_ms)))
+        });
+        ends_ms.get(ends_ms.partition_point(|end_ms| *end_ms <= now_ms)).copied()
     }
 
     /// Returns all users by name.
@@ -338,6 +349,7 @@ impl Access {
             added_at: added_at.unwrap_or_default(),
         };
         self.tokens.insert(add.id.clone(), token.clone());
+        self.token_ends_ms.take();
         Ok((token, old))
     }
 
@@ -363,6 +375,7 @@ impl Access {
 
     /// Revokes tokens, and returns them with their IDs.
     pub(crate) fn revoke_tokens(&mut self, revoke: &RevokeTokens) -> Vec<(String, Token)> {
+        self.token_ends_ms.take();
         self.tokens.extract_if(.., |id, token| revoke.matches(id, &token.name)).collect()
     }
 }

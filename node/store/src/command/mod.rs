@@ -48,6 +48,12 @@ pub fn encode_level_request(level: u32) -> Bytes {
     encode_at(level, &Command::of(Operation::SetFeatureLevel(SetFeatureLevel { level })))
 }
 
+/// Returns whether an encoded command is from [`encode_level_request`].
+pub fn is_level_request(encoded: &[u8]) -> bool {
+    let command = encoded.get(HEADER_BYTES..).and_then(|command| Command::decode(command).ok());
+    command.is_some_and(|command| matches!(command.operation, Some(Operation::SetFeatureLevel(_))))
+}
+
 fn encode_at(level: u32, command: &Command) -> Bytes {
     let mut buffer = BytesMut::with_capacity(HEADER_BYTES + command.encoded_len());
     buffer.put_u8(u8::try_from(level).unwrap_or(u8::MAX));
@@ -201,7 +207,8 @@ impl Command {
         Command { operation: Some(operation), ..Command::default() }
     }
 
-    fn required_level(&self) -> u32 {
+    /// Returns the lowest feature level at which this command may enter the log.
+    pub fn required_level(&self) -> u32 {
         let level = self.operation.as_ref().map_or(FIRST_LEVEL, Operation::required_level);
         if self.table_bytes_max.is_some() {
             level.max(SHARES_LEVEL)

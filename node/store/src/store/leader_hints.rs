@@ -11,8 +11,9 @@ use crate::position::{Hold, Position};
 pub struct LeaderHints {
     /// The feature level of the cluster.
     pub feature_level: u32,
-    /// The next deadline of a lease or waiting lock request, in milliseconds of cluster time. The leader
-    /// should propose an expiry at that time.
+    /// The next deadline of a lease, a waiting lock request or a token, in milliseconds of cluster time. The
+    /// leader should propose an expiry at that time. For a token, that only logs the time, so that no restart
+    /// revives it.
     pub due_ms: Option<u64>,
     /// The cluster time at which a recorded reply, a session or a hold on the history ends. Only a log entry
     /// ends them, so an idle leader should propose an expiry then. It is 0 while expiries are needed to count
@@ -78,11 +79,12 @@ impl Store {
     pub fn leader_hints(&self) -> LeaderHints {
         let hold_ms = self.active_hold().map(|hold| hold.until_ms);
         let count_ms = self.next_to_count().map(|_| 0);
+        let token_end_ms = self.access.next_token_end_ms(self.position.time_ms);
         let cleanups_ms = [self.replies.next_expiry_ms(), self.sessions.next_expiry_ms(), hold_ms, count_ms];
 
         LeaderHints {
             feature_level: self.position.level(),
-            due_ms: self.leases.next_due_ms(),
+            due_ms: self.leases.next_due_ms().into_iter().chain(token_end_ms).min(),
             cleanup_ms: cleanups_ms.into_iter().flatten().min(),
             wants_compaction: self.wants_compaction(),
             trim: self.trim,

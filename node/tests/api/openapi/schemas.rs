@@ -91,6 +91,8 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<access::NewToken>(&mut all);
     derive::<access::TokenMade>(&mut all);
     derive::<access::Tokens>(&mut all);
+    derive::<access::TokenTimes>(&mut all);
+    derive::<cluster::FeatureLevelOrigin>(&mut all);
     derive::<balsa_wire::prefixes::PrefixRuleAnswer>(&mut all);
     derive::<balsa_wire::prefixes::PrefixRule>(&mut all);
     derive::<balsa_wire::prefixes::PrefixStatus>(&mut all);
@@ -125,13 +127,17 @@ pub(super) fn all() -> Map<String, Value> {
         ("ClusterAnswer", "topology", "Topology"),
         ("ClusterAnswer", "backups", "BackupStatus"),
         ("ClusterAnswer", "history", "HistoryStatus"),
+        ("ClusterAnswer", "feature_level_origin", "FeatureLevelOrigin"),
         ("Problem", "needs", "Needs"),
     ] {
         all[name]["properties"][member] = reference("schemas", of);
     }
-    for (of, name) in
-        [("Outlook", "ClusterAnswer"), ("HolderDetails", "LockHolder"), ("HolderDetails", "HeldLock")]
-    {
+    for (of, name) in [
+        ("Outlook", "ClusterAnswer"),
+        ("HolderDetails", "LockHolder"),
+        ("HolderDetails", "HeldLock"),
+        ("TokenTimes", "Token"),
+    ] {
         if let Value::Object(more) = all[of]["properties"].clone() {
             for (member, schema) in more {
                 all[name]["properties"][member] = schema;

@@ -64,7 +64,9 @@ pub(crate) fn check_leases(store: &Store, model: &Model, cleared: u64) {
     let first = model.leases.values().map(|lease| lease.deadline_ms).min();
     let wait =
         model.locks.values().flat_map(|queue| queue.values().skip(1)).map(|place| place.wait_until_ms).min();
-    assert_eq!(store.leader_hints().due_ms, first.into_iter().chain(wait).min());
+    let token_ends =
+        model.tokens.values().map(|token| token.ends_ms).filter(|end_ms| *end_ms > model.time_ms);
+    assert_eq!(store.leader_hints().due_ms, first.into_iter().chain(wait).chain(token_ends).min());
 }
 
 /// Checks that a view shows the keys of the model, by key and by range.

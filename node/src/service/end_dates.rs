@@ -1,0 +1,79 @@
+//! The end dates of tokens and certificates, for status and the metrics.
+
+use super::context::RequestContext;
+use super::state::Service;
+use crate::expiry::{self, Credential, Kind};
+use crate::gossip::{Facts, Moment, TokenFacts};
+use balsa_engine::status::Status;
+use balsa_store::View;
+use balsa_wire::verdict::Finding;
+use std::time::Duration;
+
+/// A member whose store is older than this leaves the tokens to the others.
+const STORE_AGE_MAX: Duration = Duration::from_secs(3);
+
+impl Service {
+    /// Records that this node has created a token.
+    pub(crate) fn observe_new_token(&self, id: &str, ttl_ms: Option<u64>) {
+        let created = Some(Moment::now(&self.handle.status()));
+        let tokens = [(id.to_owned(), TokenFacts { created, ttl_ms, ..TokenFacts::default() })].into();
+        self.gossip.observe(Facts { tokens, ..Facts::default() });
+    }
+
+    /// Forgets the credentials that no longer matter, and updates the metrics about the others.
+    pub(crate) fn review_credentials(&self, status: &Status) {
+        let view = self.view();
+        if status.caught_up && view.damage().is_none() {
+            self.gossip.state().known.prune(view.access(), status);
+        }
+
+        // Each member exports its own certificates, so that an alert names the right one.
+        let all = self.credentials(&view, status);
+        let mut relied_on = expiry::relied_on(&all);
+        relied_on.retain(|credential| credential.slot.is_none_or(|slot| slot == status.slot));
+
+        let now_ms = crate::recent::now_ms().cast_signed();
+        for (at, kind) in Kind::ALL.into_iter().enumerate() {
+            let of_kind = || relied_on.iter().filter(|credential| credential.kind == kind);
+            let first_end_ms = of_kind().next().map_or(0, |first| now_ms.saturating_add(first.remaining_ms));
+            let due = of_kind().filter(|credential| credential.is_due()).count();
+
+            self.metrics.credential_ends[at].set(first_end_ms / 1_000);
+            self.metrics.credentials_expiring[at].set(i64::try_from(due).unwrap_or(i64::MAX));
+        }
+    }
+
+    fn credentials(&self, view: &View, status: &Status) -> Vec<Credential> {
+        self.gossip.sample(status);
+        let mut all = self.gossip.state().known.credentials(view.access(), status);
+
+        // An outdated store has tokens that were revoked, and lacks their successors.
+        if !status.caught_up || view.damage().is_some() || (self.applied_age)() > STORE_AGE_MAX {
+            all.retain(|credential| credential.kind != Kind::Token);
+        }
+        all
+    }
+}
+
+impl RequestContext {
+    /// Describes the credentials that expire soon or have expired, as far as the caller may know.
+    pub(crate) fn expiry_notes(&self, view: &View, status: &Status) -> Vec<Finding> {
+        let caller = self.caller.reauthorized(view);
+        let may_know = |credential: &Credential| {
+            credential.slot.is_some() || caller.rights().is_admin() || caller.name() == credential.name
+        };
+
+        let all = self.service.credentials(view, status);
+        let mut due = expiry::relied_on(&all);
+        due.retain(|credential| credential.is_due() && may_know(credential));
+
+        let mut notes = expiry::notes(&due);
+        if !caller.rights().is_admin() {
+            for note in notes.iter_mut().filter(|note| !note.steps.is_empty()) {
+                note.steps.clear();
+                note.sentence.push_str(" An administrator can create a new one.");
+            }
+        }
+        notes
+    }
+}
