@@ -222,10 +222,12 @@ async fn a_server_gets_one_signal_and_stops_its_own_workers() -> Outcome<()> {
         stop exec a/ --restart --kill-after 10m -- sh -c 'sleep 1000 & ./server & trap "kill $!" TERM; wait $!'
         echo 'sleep 1000 & trap "kill $!" EXIT; ./server; true' >script
         stop exec a/ --restart --kill-after 10m -- bash -euo pipefail script
+        stop exec a/ --restart --kill-after 10m -- sh -c './server | cat; true'
+        stop exec a/ --restart --kill-after 10m -- bash -c 'trap : TERM; bash -c "./server; true"; true'
         stop exec a/ --restart --kill-after 4s -- sh -c './server & trap : TERM; wait; wait'
         stop lock l -- ./server; stop exec a/ --restart --kill-mode group -- ./server"#;
     let (printed, _) = scenario(&format!("{SERVER}\n{script}")).await?;
-    assert_eq!(printed, "1 finished\n".repeat(11) + &"1 killed\n".repeat(2));
+    assert_eq!(printed, "1 finished\n".repeat(13) + &"1 killed\n".repeat(2));
     Ok(())
 }
 

@@ -6,7 +6,7 @@
 //! only when its time is over, in place of SIGKILL.
 
 use super::script::Script;
-use super::table::{Process, handles, is_background_job, is_shell, processes};
+use super::table::{Process, handles, is_background_job, is_shell, processes, reads_output_of};
 use rustix::process::Signal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -69,7 +69,9 @@ impl Descendants {
         for process in &members {
             let pid = process.pid.as_raw_pid();
             let has_parent = members.iter().any(|other| other.pid.as_raw_pid() == process.parent);
-            let mut must_wait = self.left_to_script.contains(&pid);
+
+            // A filter such as `tee` ends with its input, and the server needs it until then.
+            let mut must_wait = self.left_to_script.contains(&pid) || reads_output_of(pid, &members);
 
             let signal = if has_leader_exited && !has_parent {
                 self.signal_for_orphan(pid)

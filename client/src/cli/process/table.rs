@@ -64,7 +64,19 @@ pub(super) fn is_background_job(pid: i32, shell: i32) -> bool {
             .is_ok_and(|input| input == Path::new("/dev/null"));
         is_null && field(pid, "fdinfo/0", "flags:", 8).is_some_and(|flags| flags & ACCESS_MODE_BITS == 0)
     };
-    has_signal(pid, "SigIgn:", Signal::QUIT.as_raw()) || (has_no_input(pid) && !has_no_input(shell))
+
+    // Bash ignores SIGQUIT in the foreground too, but not SIGINT.
+    let telltale = if is_shell(pid) { Signal::INT } else { Signal::QUIT };
+    has_signal(pid, "SigIgn:", telltale.as_raw()) || (has_no_input(pid) && !has_no_input(shell))
+}
+
+/// Returns whether a process's input is a pipe to which one of the `others` writes its output.
+pub(super) fn reads_output_of(pid: i32, others: &[Process]) -> bool {
+    let file = |pid: i32, descriptor: u8| std::fs::read_link(format!("/proc/{pid}/fd/{descriptor}")).ok();
+    let pipe = file(pid, 0).filter(|input| input.to_string_lossy().starts_with("pipe:"));
+    let writes_to_it =
+        |other: &Process| [1, 2].map(|output| file(other.pid.as_raw_pid(), output)).contains(&pipe);
+    pipe.is_some() && others.iter().any(writes_to_it)
 }
 
 /// Returns whether a process has a handler for a signal, or waits for it.

@@ -84,7 +84,7 @@ impl Directory {
         let folders: BTreeSet<&Path> = written.iter().flat_map(|name| folders_above(name)).collect();
         let unshared = folders.into_iter().filter(|folder| self.first_foreign_file_in(folder).is_none());
         let mut own = self.own_folders();
-        own.extend(unshared.map(|folder| (folder.to_owned(), None)));
+        own.extend(unshared.map(|folder| (folder.to_owned(), self.mode)));
         Ok(self.record_folders(&own)?)
     }
 
