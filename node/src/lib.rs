@@ -25,13 +25,13 @@ mod timeline;
 
 mod expiry;
 
-mod gossip;
-
 pub mod metrics;
 
 pub mod data_dir;
 
 pub mod recent;
+
+mod gossip;
 
 pub mod shell;
 

@@ -13,6 +13,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::collections::HashSet;
 use std::hash::Hash;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// The facts that this node knows.
 #[derive(Default)]
@@ -34,6 +35,15 @@ pub(crate) struct State {
     pub(crate) has_major_news: bool,
     /// Whether a major fact has not been saved yet.
     pub(crate) is_unsaved: bool,
+    current_since: Option<Instant>,
+}
+
+impl State {
+    /// Records whether this node is up to date with the cluster, and returns for how long it has been.
+    pub(crate) fn current_for(&mut self, is_current: bool) -> Option<Duration> {
+        self.current_since = is_current.then(|| self.current_since.unwrap_or_else(Instant::now));
+        self.current_since.map(|since| since.elapsed())
+    }
 }
 
 impl Gossip {

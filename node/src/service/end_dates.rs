@@ -9,8 +9,10 @@ use balsa_store::View;
 use balsa_wire::verdict::Finding;
 use std::time::Duration;
 
-/// A member whose store is older than this leaves the tokens to the others.
+/// A member whose store is older than this leaves the clients' credentials to the others.
 const STORE_AGE_MAX: Duration = Duration::from_secs(3);
+/// It still does for this long afterwards, until their gossip has arrived.
+const GOSSIP_WAIT: Duration = Duration::from_secs(15);
 
 impl Service {
     /// Records that this node has created a token.
@@ -47,9 +49,12 @@ impl Service {
         self.gossip.sample(status);
         let mut all = self.gossip.state().known.credentials(view.access(), status);
 
-        // An outdated store has tokens that were revoked, and lacks their successors.
-        if !status.caught_up || view.damage().is_some() || (self.applied_age)() > STORE_AGE_MAX {
-            all.retain(|credential| credential.kind != Kind::Token);
+        // A member that was away still has the credentials that were replaced, and lacks their successors.
+        let is_current = status.caught_up && view.damage().is_none() && (self.applied_age)() <= STORE_AGE_MAX;
+        let current_for = self.gossip.state().current_for(is_current);
+        let wait = if status.members.len() > 1 { GOSSIP_WAIT } else { Duration::ZERO };
+        if current_for.is_none_or(|time| time < wait) {
+            all.retain(|credential| credential.slot.is_some());
         }
         all
     }
