@@ -9,6 +9,8 @@ from world import Failure
 GROWTH_MAX = 1.25
 # The margins cover one flush, a few connections, and the history of one event.
 MARGINS = {"MiB of memory": 48, "descriptors": 16, "series": 0, "MiB of disk": 128}
+# These series come from fixed tables, and appear with the first request of their kind, as when the member first leads.
+PER_REQUEST = ("balsa_http_request", "balsa_etcd_request", "balsa_etcd_calls_handled", "grpc_server_handl")
 
 
 class Resources:
@@ -22,7 +24,8 @@ class Resources:
         while True:
             status = dict(line.split(":", 1) for line in (process / "status").read_text().splitlines())
             used_kib = self.world.attempt(f"du -sk {self.machine.data}").stdout.split()[0]
-            values = [int(status["RssAnon"].split()[0]) // 1024, len(os.listdir(process / "fd")), len(self.machine.metrics()), int(used_kib) // 1024]
+            series = [name for name in self.machine.metrics() if not name.startswith(PER_REQUEST)]
+            values = [int(status["RssAnon"].split()[0]) // 1024, len(os.listdir(process / "fd")), len(series), int(used_kib) // 1024]
             for samples, value in zip(self.samples.values(), values):
                 samples.append(value)
             self.world.pause(self.world.seconds / 200)
