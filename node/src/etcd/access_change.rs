@@ -19,7 +19,7 @@ pub(super) enum Change {
 
 /// Returns the current state, if the caller is an administrator.
 pub(super) async fn administrator_view(call: &Call) -> Result<View, EtcdError> {
-    call.linearizable_view(|caller| caller.check(Permission::Admin, ALL)).await
+    Ok(call.linearizable_view(|caller| caller.check(Permission::Admin, ALL)).await?.into_view())
 }
 
 /// Checks that the caller may change roles and users, and that they would protect something.

@@ -6,7 +6,7 @@ use super::call::Call;
 use super::error::EtcdError;
 use super::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Done, Empty};
 use super::permissions::ROOT;
-use crate::service::{AccessError, Credentials, Error, Password, RequestContext};
+use crate::service::{AccessError, Credentials, Error, LoginUser, Password, RequestContext};
 use balsa_store::access::{ANONYMOUS, Scope};
 use balsa_store::command::Permission;
 use balsa_wire::secrets;
@@ -30,16 +30,15 @@ pub(super) async fn enable(call: Arc<Call>, _: Empty) -> Result<Done, EtcdError>
 /// is disabled, so it reports that while anonymous writes are allowed, and to administrators until that user
 /// exists.
 pub(super) async fn auth_status(call: Arc<Call>, _: Empty) -> Result<AuthStatusResponse, EtcdError> {
-    let view = call.context.view();
-    let allows_anonymous_writes = view.access().anonymous().check(Permission::Write, Scope::Any).is_ok();
-    let awaits_root = call.context.caller.rights().is_admin() && !view.access().users().contains_key(ROOT);
-    let enabled = !allows_anonymous_writes && !awaits_root;
+    let state = call.context.service.login_state(ROOT);
+    let awaits_root = call.context.caller.rights().is_admin() && state.user == LoginUser::Unknown;
+    let enabled = !state.allows_anonymous_writes && !awaits_root;
 
     // As in etcd, the auth revision starts at 1 and rises with every change of roles or tokens.
     Ok(AuthStatusResponse {
-        header: call.header(view.revision()),
+        header: call.header(state.revision),
         enabled,
-        authRevision: view.position().access + 1,
+        authRevision: state.access_changed_at + 1,
     })
 }
 
@@ -52,9 +51,9 @@ pub(super) async fn authenticate(
 ) -> Result<AuthenticateResponse, EtcdError> {
     let password = Password { user: request.name, text: request.password };
     let result = token_for(&call.context, &password).await;
-    let view = call.context.view();
+    let state = call.context.service.login_state(&password.user);
     let cause = match result {
-        Ok(Some(token)) => return Ok(AuthenticateResponse { header: call.header(view.revision()), token }),
+        Ok(Some(token)) => return Ok(AuthenticateResponse { header: call.header(state.revision), token }),
         Ok(None) => None,
         Err(error @ Error::Access(AccessError::PlaintextPassword)) => {
             return Err(EtcdError {
@@ -68,7 +67,7 @@ pub(super) async fn authenticate(
     // Choose the message that etcd would give.
     let failed = if !call.context.service.is_authentication_enabled() {
         EtcdError::precondition("authentication is not enabled")
-    } else if view.access().users().get(&password.user).is_some_and(|user| user.hash.is_empty()) {
+    } else if state.user == LoginUser::WithoutPassword {
         EtcdError::plain(
             Code::Unknown,
             "auth: authentication failed, password was given for no password user",
@@ -100,7 +99,7 @@ async fn token_for(context: &RequestContext, password: &Password) -> Result<Opti
         return Ok(Some(token));
     }
 
-    if context.view().access().users().contains_key(&password.user) {
+    if context.service.login_state(&password.user).user != LoginUser::Unknown {
         // A remembered password may have been replaced through another node.
         context.confirm_read().await?;
     }

@@ -3,10 +3,9 @@
 use super::error::EtcdError;
 use super::messages::ResponseHeader;
 use crate::service::{
-    AccessError, Authorization, Caller, Consistency, Credentials, RequestContext, RequestSummary,
-    WriteOptions,
+    AccessError, Authorization, AuthorizedView, Caller, Consistency, Credentials, RequestContext,
+    RequestSummary, WriteOptions,
 };
-use balsa_store::View;
 use balsa_store::command::{CommandResult, EtcdTxn, EtcdTxnDone, LeaseRevoked, Operation};
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use std::sync::Arc;
@@ -98,12 +97,15 @@ impl Call {
     /// Returns the newest revision that this node has applied or acknowledged, for a response that contains
     /// no keys.
     pub(super) fn newest_revision(&self) -> u64 {
-        self.context.view().revision().max(self.context.service.acknowledged_revision.load(Ordering::Relaxed))
+        self.context
+            .service
+            .revision()
+            .max(self.context.service.acknowledged_revision.load(Ordering::Relaxed))
     }
 
     /// Ensures that the store's revision is above 0, because etcd's clients take revision 0 for "unknown".
     pub(super) async fn ensure_revision(&self) -> Result<(), EtcdError> {
-        if self.context.view().revision() == 0 && !self.context.service.is_damaged() {
+        if self.context.service.revision() == 0 && !self.context.service.is_damaged() {
             let first = EtcdTxn { revision_min: 1, ..EtcdTxn::default() };
             Box::pin(self.context.write::<CommandResult>(Operation::EtcdTxn(first), WriteOptions::default()))
                 .await?;
@@ -117,7 +119,7 @@ impl Call {
     pub(super) async fn linearizable_view(
         &self,
         authorize: impl Fn(&Caller) -> Result<(), AccessError>,
-    ) -> Result<View, EtcdError> {
+    ) -> Result<AuthorizedView<'_>, EtcdError> {
         self.read_view(Consistency::Linearizable, authorize).await
     }
 
@@ -126,7 +128,7 @@ impl Call {
         &self,
         consistency: Consistency,
         authorize: impl Fn(&Caller) -> Result<(), AccessError>,
-    ) -> Result<View, EtcdError> {
+    ) -> Result<AuthorizedView<'_>, EtcdError> {
         self.ensure_revision().await?;
 
         if consistency == Consistency::Stale {
@@ -140,8 +142,7 @@ impl Call {
             let _ = context.wait_for_write(acknowledged, context.trace.started + OTHER_WRITES_WAIT).await;
         }
 
-        self.context.prepare_read_if(consistency, &authorize).await?;
-        Ok(self.context.view_if(authorize)?)
+        Ok(self.context.read_if(consistency, authorize).await?)
     }
 
     /// Executes a write, and remembers its revision for the connection's later reads.

@@ -96,7 +96,8 @@ async fn write_as_leader(
 /// Handles etcd's `Leader`, which returns the current leader's key and value.
 pub(super) async fn leader(call: Arc<Call>, request: LeaderRequest) -> Result<LeaderResponse, EtcdError> {
     let queue = Queue::new(&request.name);
-    let view = call.linearizable_view(|caller| queue.check_read(caller)).await.map_err(service_error)?;
+    let view =
+        call.linearizable_view(|caller| queue.check_read(caller)).await.map_err(service_error)?.into_view();
     let first = queue.first(&call, &view).await.map_err(service_error)?;
     let (key, value) = first.ok_or_else(|| EtcdError::plain(Code::Unknown, "election: no leader"))?;
     Ok(leader_response(&call, view.revision(), key, &value))
@@ -128,7 +129,7 @@ struct Observer {
 impl Observer {
     async fn start(call: Arc<Call>, request: LeaderRequest) -> Result<Observer, EtcdError> {
         let queue = Queue::new(&request.name);
-        let revision = call.linearizable_view(|caller| queue.check_read(caller)).await?.revision();
+        let revision = call.linearizable_view(|caller| queue.check_read(caller)).await?.view().revision();
         let keys = Keys::Prefix(queue.prefix().clone());
         let watch = KeyWatch::new(&call, Filter { keys, puts: true, deletes: true, prev: false }, revision)?;
         Ok(Observer { call, queue, watch, leader: None, must_read: true })

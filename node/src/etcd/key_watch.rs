@@ -76,11 +76,11 @@ pub(super) fn authorized_view(
     call: &Call,
     authorize: impl Fn(&Caller) -> Result<(), AccessError>,
 ) -> Result<View, EtcdError> {
-    let view = call.context.view();
-    let caller = call.context.caller.reauthorized(&view);
-    if caller.name() != call.context.caller.name() {
-        return Err(EtcdError::invalid_token());
-    }
-    authorize(&caller).map_err(Error::from)?;
-    Ok(view)
+    let check = |caller: &Caller| {
+        if caller.name() != call.context.caller.name() {
+            return Err(EtcdError::invalid_token());
+        }
+        Ok(authorize(caller).map_err(Error::from)?)
+    };
+    Ok(call.context.stream_view_if(check)?.into_view())
 }

@@ -32,7 +32,7 @@ pub(super) const INLINE_BYTES_MAX: usize = 2 << 20;
 pub(super) async fn view_for(call: &Call, txn: &EtcdTxn, is_stale: bool) -> Result<View, EtcdError> {
     call.context.trace.uses(keys_of_etcd_txn(txn));
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
-    call.read_view(consistency, |caller| caller.check_steps(txn)).await
+    Ok(call.read_view(consistency, |caller| caller.check_steps(txn)).await?.into_view())
 }
 
 /// Runs a read-only KV operation whose result must fit into memory.
@@ -124,7 +124,7 @@ pub(super) async fn put(call: Arc<Call>, request: PutRequest) -> Result<PutRespo
     // When a put outside a transaction refers to both a missing lease and a missing key, etcd reports the
     // lease.
     let lacks_lease = |error: &EtcdError| {
-        *error == RejectReason::NoKey.into() && lease != 0 && call.context.view().lease(lease).is_none()
+        *error == RejectReason::NoKey.into() && lease != 0 && !call.context.has_lease(lease)
     };
     let (revision, result) =
         written.map_err(|error| if lacks_lease(&error) { EtcdError::no_lease() } else { error })?;
@@ -184,7 +184,7 @@ pub(super) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnRespo
 
 /// Handles etcd's `Compact`, which discards the history before a revision.
 pub(super) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Result<Done, EtcdError> {
-    let view = call.linearizable_view(|caller| caller.check(Permission::Admin, ALL)).await?;
+    let view = call.linearizable_view(|caller| caller.check(Permission::Admin, ALL)).await?.into_view();
     call.context.audit();
 
     let newest = view.revision();

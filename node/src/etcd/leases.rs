@@ -163,10 +163,10 @@ pub(super) async fn time_to_live(
     call: Arc<Call>,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, EtcdError> {
-    let view = call.linearizable_view(|caller| caller.check(Permission::Anything, Scope::Any)).await?;
+    let read = call.linearizable_view(|caller| caller.check(Permission::Anything, Scope::Any)).await?;
+    let (view, caller) = read.into_parts();
     let header = call.header(view.revision());
     let number = lease_of_id(request.ID);
-    let caller = call.context.caller.reauthorized(&view);
     let Some(lease) = view.lease(number) else {
         // etcd reports a missing lease with a time to live of -1, and not as an error.
         return Ok(LeaseTimeToLiveResponse {
@@ -197,8 +197,8 @@ pub(super) async fn time_to_live(
 
 /// Lists all leases.
 pub(super) async fn list(call: Arc<Call>, _: Empty) -> Result<LeaseLeasesResponse, EtcdError> {
-    let view = call.linearizable_view(|caller| caller.check(Permission::Anything, Scope::Any)).await?;
-    let leases = call.context.visible_leases(view.clone(), 0, usize::MAX).await?;
+    let read = call.linearizable_view(|caller| caller.check(Permission::Anything, Scope::Any)).await?;
+    let leases = call.context.visible_leases(&read, 0, usize::MAX).await?;
     let leases = leases.iter().map(|lease| LeaseStatus { ID: lease_id(lease.number) }).collect();
-    Ok(LeaseLeasesResponse { header: call.header(view.revision()), leases })
+    Ok(LeaseLeasesResponse { header: call.header(read.view().revision()), leases })
 }

@@ -35,7 +35,10 @@ pub(super) async fn list(
             isLearner: !member.voter,
         }
     });
-    Ok(MemberListResponse { members: members.collect(), header: call.header(call.context.view().revision()) })
+    Ok(MemberListResponse {
+        members: members.collect(),
+        header: call.header(call.context.service.revision()),
+    })
 }
 
 /// Returns the address of a member's etcd API.

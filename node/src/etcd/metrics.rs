@@ -128,7 +128,7 @@ impl StreamEnd {
         S: Stream<Item = Result<A, EtcdError>> + Unpin,
     {
         let end = Arc::clone(&self.0);
-        let caller = call.context.caller.reauthorized(&call.context.view());
+        let caller = call.context.latest_caller();
         stream::poll_fn(move |context| {
             let response = ready!(responses.poll_next_unpin(context));
             let code = match &response {

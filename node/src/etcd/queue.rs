@@ -244,7 +244,7 @@ impl Waiter {
     async fn position(&self) -> Result<(Position, u64), EtcdError> {
         authorized_view(&self.call, |caller| self.check(caller))?;
         let call = self.call.next_request();
-        let view = call.linearizable_view(|caller| self.check(caller)).await?;
+        let view = call.linearizable_view(|caller| self.check(caller)).await?.into_view();
 
         let own = Select { span: Span::one(self.key.clone()), keys_only: true, ..Select::default() };
         // The keys of an expired lease are deleted gradually, so the key alone does not show that its lease

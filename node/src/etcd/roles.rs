@@ -75,7 +75,8 @@ pub(super) async fn get(call: Arc<Call>, request: RoleRequest) -> Result<Permiss
             let is_member = caller.rights().roles().iter().any(is_requested);
             if is_member { Ok(()) } else { caller.check(Permission::Admin, ALL) }
         })
-        .await?;
+        .await?
+        .into_view();
 
     let (_, role) = find(view.access(), &request.role)?;
     let mut perm: Vec<KeyPermission> = role.allow.iter().filter_map(permission_of).collect();

@@ -110,7 +110,9 @@ fn check_is_unused(call: &Call, access: &Access, name: &str) -> Result<(), EtcdE
             "the role `{role}` lists it, perhaps for a certificate or a former token; choose another name, or remove it from that role \
              until the user exists"
         )
-    } else if let Some(lease) = call.context.view().leases_of(Some(name), 0, 1).first() {
+    } else if let Some(lease) =
+        call.context.view_for(Permission::Admin, ALL)?.view().leases_of(Some(name), 0, 1).first()
+    {
         format!(
             "it still owns leases; wait until they expire, or revoke them, starting with `balsa lease revoke {}`",
             lease.number
@@ -188,7 +190,8 @@ pub(super) async fn get(call: Arc<Call>, request: NamedRequest) -> Result<RolesR
         .linearizable_view(
             |caller| if caller.name() == name { Ok(()) } else { caller.check(Permission::Admin, ALL) },
         )
-        .await?;
+        .await?
+        .into_view();
     check_exists(view.access(), &name)?;
     Ok(RolesResponse {
         header: call.header(view.revision()),

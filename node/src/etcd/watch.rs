@@ -430,7 +430,7 @@ impl Session {
         WatchResponse {
             canceled: true,
             cancel_reason: why.to_owned(),
-            ..self.response(id, self.call.context.view().revision())
+            ..self.response(id, self.call.context.service.revision())
         }
     }
 }
@@ -448,17 +448,17 @@ async fn current_revision(call: &Call, span: &Span, start: Start) -> Result<u64,
     let may_be_stale = || {
         !call.needs_leader
             && context.status().phase == Phase::Running
-            && context.view().revision() > 0
+            && context.service.revision() > 0
             && !context.service.is_damaged()
     };
 
     if start == Start::AfterReadIndex && !(context.service.is_leader_lost() && may_be_stale()) {
         match call.linearizable_view(may_read).await {
             Err(error) if error.code == Code::Unavailable && may_be_stale() => {}
-            view => return Ok(view?.revision()),
+            read => return Ok(read?.view().revision()),
         }
     }
-    Ok(context.view_if(may_read)?.revision())
+    Ok(context.view_if(may_read)?.view().revision())
 }
 
 /// Returns the key range and the event types that a watch request selects.

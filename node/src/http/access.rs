@@ -41,8 +41,7 @@ pub(super) async fn whoami(context: RequestContext, head: RequestHead) -> Result
 /// Handles `GET /v1/roles`, which lists the RBAC roles.
 pub(super) async fn list_roles(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     head.query(&[])?;
-    context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
-    let view = context.view_for(Permission::Admin, ALL)?;
+    let view = context.read(Consistency::Linearizable, Permission::Admin, ALL).await?.into_view();
     let roles = view.access().roles().iter().map(|(name, role)| roles::write(name, role)).collect();
     Ok((etag(&context, &view), Json(wire::Roles { roles })).into_response())
 }
@@ -51,8 +50,7 @@ pub(super) async fn list_roles(context: RequestContext, head: RequestHead) -> Re
 pub(super) async fn get_role(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let name = &*head.name()?;
     head.query(&[])?;
-    context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
-    let view = context.view_for(Permission::Admin, ALL)?;
+    let view = context.read(Consistency::Linearizable, Permission::Admin, ALL).await?.into_view();
     match view.access().roles().get(name) {
         Some(role) => Ok((etag(&context, &view), Json(roles::write(name, role))).into_response()),
         None => Err(HttpError::NoSuchRoute("there is no such role; GET /v1/roles lists them")),
@@ -156,7 +154,7 @@ async fn begin_role_change(context: &RequestContext) -> Result<MutexGuard<'_, ()
 /// what changed.
 async fn state_before_change(context: &RequestContext) -> Result<View, Error> {
     context.confirm_read().await?;
-    context.view_for(Permission::Admin, ALL)
+    Ok(context.view_for(Permission::Admin, ALL)?.into_view())
 }
 
 fn log_role_change(context: &RequestContext, before: &View, name: &str, after: Option<&Role>) {
@@ -167,8 +165,7 @@ fn log_role_change(context: &RequestContext, before: &View, name: &str, after: O
 /// Handles `GET /v1/tokens`, which lists the access tokens.
 pub(super) async fn list_tokens(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     head.query(&[])?;
-    context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
-    let view = context.view_for(Permission::Admin, ALL)?;
+    let view = context.read(Consistency::Linearizable, Permission::Admin, ALL).await?.into_view();
 
     let status = context.status();
     context.service.gossip.sample(&status);

@@ -95,7 +95,7 @@ async fn check_without_writing(context: &RequestContext, bulk: Bulk) -> Result<B
 
     let mut response = BulkAnswer::default();
     response.quotas = quotas;
-    response.revision = context.view().revision();
+    response.revision = context.service.revision();
     response.space = context.service.history_space().map(|space| space.above(response.revision));
     Ok(response)
 }
@@ -127,10 +127,10 @@ fn parse_change(context: &RequestContext, at: usize, change: wire::BulkChange) -
 /// Fails below the feature level. Proposing the write would raise it, and so end rollback without anybody's
 /// decision.
 async fn require_level(context: &RequestContext) -> Result<(), Error> {
-    let level = || context.view().position().level();
+    let level = || context.service.feature_level();
     // The level may have been raised by a log entry that this node has not applied yet.
     if level() < BULK_LEVEL {
-        context.prepare_read(Consistency::Linearizable, Permission::Write, Scope::Any).await?;
+        context.read(Consistency::Linearizable, Permission::Write, Scope::Any).await?;
     }
     if level() < BULK_LEVEL {
         let held_by = format!("run `balsa feature-level {BULK_LEVEL}`, which rules out a rollback to 0.3");
@@ -143,8 +143,7 @@ async fn require_level(context: &RequestContext) -> Result<(), Error> {
 /// applying the write does not hold up all members for that long.
 async fn advance(context: &RequestContext, condition: wire::Unchanged) -> Result<Unchanged, Error> {
     let range = KeyInterval::from_prefix(&condition.prefix);
-    context.prepare_read(Consistency::Linearizable, Permission::Read, range.scope()).await?;
-    let view = context.view_for(Permission::Read, range.scope())?;
+    let view = context.read(Consistency::Linearizable, Permission::Read, range.scope()).await?.into_view();
 
     let unchanged = Unchanged { start: range.start, end: range.end, since: condition.since };
     context

@@ -7,101 +7,23 @@ use super::query::{self, QueryError};
 use super::receive;
 use super::request_id;
 use crate::recent;
-use crate::service::{RequestContext, level_note};
+use crate::service::RequestContext;
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use balsa_engine::request::{AdminReply, AdminRequest};
-use balsa_engine::status::Status;
 use balsa_raft::NodeId;
-use balsa_status::{describe, diagnostics, membership};
-use balsa_store::access::{ALL, Scope};
-use balsa_store::command::Permission;
-use balsa_store::{FEATURE_LEVEL, FIRST_LEVEL, STAMPS_LEVEL, View};
-use balsa_tls::{ClientTls, PeerTls};
-use balsa_wire::access::{Anonymous, Peers, Security};
+use balsa_status::membership;
+use balsa_store::{FEATURE_LEVEL, FIRST_LEVEL};
 use balsa_wire::address::host_and_port;
-use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{
-    AddMember, ClusterAnswer, FeatureLevel, FeatureLevelOrigin, JoinAnswer, MemberAddress, MembershipAnswer,
-    StoreState, TransferLeadership,
+    AddMember, FeatureLevel, JoinAnswer, MemberAddress, MembershipAnswer, TransferLeadership,
 };
-use balsa_wire::history::HistoryStatus;
-use balsa_wire::verdict::topology::Topology;
-use balsa_wire::verdict::{self, Diagnostics, Outlook, Platform};
-use serde::Serialize;
 
 /// Handles `GET /v1/cluster`, which returns the cluster status. Works without a leader.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     head.query(&[])?;
-    let status = context.status();
-    let view = context.view();
-
-    let cluster = describe(&status, store_state(&context, &view));
-    let standing = context.service.recent.load().standing(&status, recent::now_ms());
-    let diagnostics = diagnostics(&status);
-    let topology = context.service.locations.of(&status);
-    let backup_report = context.service.scheduled_backups.load_full();
-
-    // Each source adds its findings, and the verdict follows from all of them.
-    let place = &context.service.place;
-    let platform = Platform { place, container_engine: crate::container::engine() };
-    let (mut quorum, mut findings) = verdict::assess_quorum(&cluster, &standing, &diagnostics, platform);
-    balsa_status::space::add_findings(&status, &cluster, place, &mut findings);
-    balsa_status::notices::add_findings(&status, place, &mut quorum, &mut findings);
-    findings.extend(topology.findings(&cluster, &[], place, &mut quorum));
-    findings.extend(
-        backup_report.as_ref().and_then(|report| report.finding(&status.peer_backups, recent::now_ms())),
-    );
-    findings.extend(context.pressure_findings(&view));
-    findings.extend(context.expiry_notes(&view, &status));
-    let level_origin = context.level_origin(&view, &status);
-    findings.extend(level_origin.as_ref().and_then(|origin| level_note(status.feature_level, origin)));
-    let verdict = verdict::conclude(quorum, &mut findings);
-
-    let outlook = Outlook {
-        name: context.service.cluster_name.clone(),
-        verdict,
-        findings,
-        standing,
-        keys: view.stats().live_keys,
-        oldest_revision: view.compacted_revision(),
-    };
-    Ok(Json(ClusterResponse {
-        cluster,
-        history: history_status(&status, &view),
-        security: security(&context, &view),
-        outlook,
-        diagnostics,
-        topology,
-        feature_level_origin: level_origin,
-        backups: backup_report.map(|report| report.at(recent::now_ms())),
-    })
-    .into_response())
-}
-
-/// Describes this node's store, as far as the caller may know.
-fn store_state(context: &RequestContext, view: &View) -> StoreState {
-    // The store's digest is an unkeyed hash, so it would let a caller confirm a guess about a value that the
-    // caller may not read.
-    let may_read_all = context.caller.reauthorized(view).check(Permission::Read, ALL).is_ok();
-    StoreState {
-        applied_index: view.applied_index(),
-        revision: view.revision(),
-        digest: if may_read_all { format!("{:032x}", view.digest()) } else { String::new() },
-    }
-}
-
-/// Describes how far back the times of revisions are known, and whether recording them needs a higher feature
-/// level.
-fn history_status(status: &Status, view: &View) -> HistoryStatus {
-    // A damaged or outdated store may be behind the cluster's feature level.
-    let is_level_known = view.damage().is_none() && !status.is_store_outdated;
-    let lacks_stamps = is_level_known && view.position().level() < STAMPS_LEVEL;
-    HistoryStatus {
-        oldest_time_ms: view.position().timeline.map(|times| times.first_ms),
-        needs_feature_level: lacks_stamps.then_some(STAMPS_LEVEL),
-    }
+    Ok(Json(context.cluster_status()).into_response())
 }
 
 /// Handles `GET /v1/samples`, which returns this node's recent metric samples.
@@ -113,44 +35,6 @@ pub(super) async fn samples(context: RequestContext, head: RequestHead) -> Resul
         after.parse().map_err(|_| invalid())
     })?;
     Ok(Json(context.service.recent.load().response(after, recent::now_ms())).into_response())
-}
-
-/// The response to `GET /v1/cluster`. It extends [`ClusterAnswer`], which cannot gain fields without breaking
-/// programs that construct it.
-#[derive(Serialize)]
-struct ClusterResponse {
-    #[serde(flatten)]
-    cluster: ClusterAnswer,
-    security: Security,
-    #[serde(flatten)]
-    outlook: Outlook,
-    diagnostics: Diagnostics,
-    topology: Topology,
-    history: HistoryStatus,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    feature_level_origin: Option<FeatureLevelOrigin>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    backups: Option<BackupStatus>,
-}
-
-/// Summarizes how peers are authenticated, and what anonymous callers may do.
-fn security(context: &RequestContext, view: &View) -> Security {
-    let peers = context.service.tls.as_ref().map(ClientTls::peers);
-    let anonymous = view.access().anonymous();
-    Security {
-        peers: match peers {
-            None => Peers::Plain,
-            Some(peers) if peers.is_closed() => Peers::Tls,
-            Some(_) => Peers::Mixed,
-        },
-        anonymous: match anonymous.check(Permission::Anything, Scope::Any) {
-            Err(_) => Anonymous::Nothing,
-            Ok(()) if context.service.lacks_initial_roles(view) => Anonymous::Nothing,
-            Ok(()) if anonymous.is_admin() => Anonymous::Everything,
-            Ok(()) => Anonymous::Some,
-        },
-        keys: peers.map(PeerTls::names).unwrap_or_default(),
-    }
 }
 
 /// Handles `POST /v1/cluster/members`, which adds a member.
@@ -223,7 +107,7 @@ pub(super) async fn raise_level(
         )));
     }
     context.raise_level(level).await?;
-    Ok(Json(FeatureLevel { level: level.max(context.view().position().level()) }).into_response())
+    Ok(Json(FeatureLevel { level: level.max(context.service.feature_level()) }).into_response())
 }
 
 /// Validates a request for a membership change or leadership transfer, and parses its body.

@@ -34,8 +34,11 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<R
     };
 
     let scope = key.as_ref().map_or(span.scope(), |key| Scope::One(key.as_bytes()));
-    context.prepare_read(Consistency::Linearizable, Permission::Read, scope).await?;
-    let view = context.view_for(Permission::Read, scope)?.with_kept_history(span.bounds());
+    let view = context
+        .read(Consistency::Linearizable, Permission::Read, scope)
+        .await?
+        .into_view()
+        .with_kept_history(span.bounds());
 
     let limit = limit.map_or(PAGE_REVISIONS, |limit| limit.min(PAGE_REVISIONS as u64) as usize);
     let wanted = move |summary: &Summary| match events {
@@ -80,8 +83,9 @@ pub(super) async fn revision(context: RequestContext, head: RequestHead) -> Resu
     let view = match key {
         Some(key) => context
             .view_for(Permission::Read, Scope::One(key.as_bytes()))?
+            .into_view()
             .with_kept_history(KeyInterval::of_key(&key).bounds()),
-        None => context.view(),
+        None => context.view_for(Permission::Anything, Scope::Any)?.into_view(),
     };
 
     let oldest = view.compacted_revision();
@@ -117,7 +121,8 @@ pub(super) async fn compact(
 
     // Compacting at a future revision would discard all history, and is most likely a mistake.
     context.confirm_read().await?;
-    let newest = context.view_for(Permission::Admin, ALL)?.revision();
+    let view = context.view_for(Permission::Admin, ALL)?.into_view();
+    let newest = view.revision();
     if revision > newest {
         return Err(Error::FutureRevision { wanted: revision, newest }.into());
     }
@@ -125,8 +130,7 @@ pub(super) async fn compact(
     let operation = match prefix {
         None => Operation::Compact(Compact::at(revision)),
         Some(prefix) => {
-            let kept =
-                context.view().prefix_rules().all().get(prefix.as_bytes()).and_then(|state| state.kept);
+            let kept = view.prefix_rules().all().get(prefix.as_bytes()).and_then(|state| state.kept);
             let kept = kept.ok_or(HttpError::Parameters(
                 "`prefix` must be that of a rule that keeps history; `balsa prefix list` shows them",
             ))?;
@@ -135,6 +139,8 @@ pub(super) async fn compact(
         }
     };
 
+    // A view would keep the compacted data in use.
+    drop(view);
     let (done, replayed) = write.execute::<Compact>(operation).await?;
     Ok((Replayed(replayed), Json(CompactAnswer { oldest_revision: done.revision })).into_response())
 }

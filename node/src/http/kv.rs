@@ -58,21 +58,20 @@ async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, 
     let query = head.query(query::KEY_GET)?;
     let conditions = conditions::for_read(&head.headers)?;
 
-    // Authorize the read, and wait until this node's store is recent enough.
     let scope = Scope::One(key.as_bytes());
-    let age_ms = context.prepare_read(query.consistency, Permission::Read, scope).await?;
+    let current = context.read(query.consistency, Permission::Read, scope).await?;
+    let age_ms = current.age_ms();
 
-    // Read from an immutable view of the store. Taking the view authorizes the caller again.
     let keys = (Bound::Included(key.as_bytes()), Bound::Included(key.as_bytes()));
-    let past_revision = moment::revision_to_read(context, &query, keys).await?;
+    let past_revision = moment::revision_to_read(context, &current, &query, keys).await?;
     let (view, found) = match past_revision {
         None => {
-            let view = context.view_for(Permission::Read, scope)?;
+            let view = current.into_view();
             let found = context.read_key(&view, key).await?;
             (view, found)
         }
         Some(revision) => {
-            let view = context.view_at_least(revision, scope).await?;
+            let view = context.view_at_least(revision, scope).await?.into_view();
             let history = view.clone().reaching(revision, keys);
             let key = key.to_owned();
             (view, context.read_history(move || history.get_at(key.as_bytes(), revision)).await?)

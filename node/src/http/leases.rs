@@ -111,9 +111,9 @@ pub(super) async fn revoke(
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::LEASE_GET)?;
     let lease = number(head.path_parameter())?;
-    let age_ms = context.prepare_read(query.consistency, Permission::Anything, Scope::Any).await?;
-    let view = context.view_for(Permission::Anything, Scope::Any)?;
-    let caller = context.caller.reauthorized(&view);
+    let read = context.read(query.consistency, Permission::Anything, Scope::Any).await?;
+    let age_ms = read.age_ms();
+    let (view, caller) = read.into_parts();
     let rights = caller.rights();
 
     // Another caller's lease looks like a missing one, unless this caller may read all keys.
@@ -153,20 +153,19 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<R
         Some(text) => number(text)?,
     };
 
-    let age_ms = context.prepare_read(query.consistency, Permission::Anything, Scope::Any).await?;
-    let view = context.view_for(Permission::Anything, Scope::Any)?;
+    let read = context.read(query.consistency, Permission::Anything, Scope::Any).await?;
 
     // One lease beyond the page shows whether there are more.
-    let mut found = context.visible_leases(view.clone(), above, LIST_MAX + 1).await?;
+    let mut found = context.visible_leases(&read, above, LIST_MAX + 1).await?;
     let more = found.len() > LIST_MAX;
     found.truncate(LIST_MAX);
 
     let owned = |lease: &LeaseInfo| OwnedLease {
         state: state(&context, lease),
-        owner: view.owner_of_lease(lease.number),
+        owner: read.view().owner_of_lease(lease.number),
     };
     let leases = found.iter().map(owned).collect();
-    Ok((AppliedAge(age_ms), Json(OwnedLeases { leases, more })).into_response())
+    Ok((AppliedAge(read.age_ms()), Json(OwnedLeases { leases, more })).into_response())
 }
 
 fn state(context: &RequestContext, lease: &LeaseInfo) -> LeaseState {

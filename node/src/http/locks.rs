@@ -177,14 +177,14 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     context.check_key(name)?;
 
     let scope = Scope::One(name.as_bytes());
-    let age_ms = context.prepare_read(query.consistency, Permission::Lock, scope).await?;
-    let view = context.view_for(Permission::Lock, scope)?;
+    let read = context.read(query.consistency, Permission::Lock, scope).await?;
+    let view = read.view();
 
     // The permission on a lock does not cover the key that its holder has set.
-    let caller = context.caller.reauthorized(&view);
+    let caller = read.caller();
     let is_shown = |key: &Bytes| !key.is_empty() && caller.check(Permission::Read, Scope::One(key)).is_ok();
     let holder = view.lock(name.as_bytes()).next().map(|entry| Detailed {
-        details: details(&context, &view, &entry),
+        details: details(&context, view, &entry),
         known: LockHolder {
             token: entry.token,
             lease: entry.lease,
@@ -194,7 +194,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     });
 
     let waiting = view.lock_length(name.as_bytes()).saturating_sub(1);
-    Ok((AppliedAge(age_ms), Json(DetailedLockState { name: name.to_owned(), holder, waiting }))
+    Ok((AppliedAge(read.age_ms()), Json(DetailedLockState { name: name.to_owned(), holder, waiting }))
         .into_response())
 }
 
@@ -215,8 +215,8 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<R
     let check = |caller: &Caller| {
         caller.check(Permission::Read, span.scope()).or_else(|_| caller.check(Permission::Lock, span.scope()))
     };
-    let age_ms = context.prepare_read_if(query.consistency, check).await?;
-    let view = context.view_if(check)?;
+    let read = context.read_if(query.consistency, check).await?;
+    let view = read.view();
 
     // The prefix itself may be the name of a lock, which `locks_above` would skip.
     let after = Bytes::from(query.after.unwrap_or_default());
@@ -236,8 +236,8 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<R
     let listed = |(name, token): &(Bytes, u64)| ListedLock {
         held: HeldLock { name: String::from_utf8_lossy(name).into_owned(), token: *token },
         waiting: view.lock_length(name).saturating_sub(1),
-        details: view.lock(name).next().map(|entry| details(&context, &view, &entry)).unwrap_or_default(),
+        details: view.lock(name).next().map(|entry| details(&context, view, &entry)).unwrap_or_default(),
     };
     let locks = found.iter().map(listed).collect();
-    Ok((AppliedAge(age_ms), Json(DetailedLocksAnswer { locks, more })).into_response())
+    Ok((AppliedAge(read.age_ms()), Json(DetailedLocksAnswer { locks, more })).into_response())
 }

@@ -2,7 +2,7 @@
 
 use super::error::HttpError;
 use super::query::Query;
-use crate::service::RequestContext;
+use crate::service::{AuthorizedView, RequestContext};
 use crate::timeline;
 use balsa_store::{KeyRange, Stamp, View};
 use balsa_wire::time::Moment;
@@ -10,6 +10,7 @@ use balsa_wire::time::Moment;
 /// Returns the past revision that `?revision` or `?at` selects for `keys`.
 pub(super) async fn revision_to_read(
     context: &RequestContext,
+    current: &AuthorizedView<'_>,
     query: &Query,
     keys: KeyRange<'_>,
 ) -> Result<Option<u64>, HttpError> {
@@ -18,7 +19,8 @@ pub(super) async fn revision_to_read(
         (None, Some(Moment::Revision(revision))) => Ok(Some(revision)),
         // Boxed so that this rare path does not enlarge every read's future.
         (None, Some(Moment::Time(ms))) => {
-            Ok(Some(Box::pin(stamp_at(context, context.view().with_kept_history(keys), ms)).await?.revision))
+            let history = current.view().clone().with_kept_history(keys);
+            Ok(Some(Box::pin(stamp_at(context, history, ms)).await?.revision))
         }
         (Some(_), Some(_)) => Err(HttpError::Parameters("use either `revision` or `at`")),
     }

@@ -19,9 +19,8 @@ use std::ops::Bound;
 /// Handles `GET /v1/prefixes`, which lists the rules and their use.
 pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<Json<Prefixes>, HttpError> {
     head.query(&[])?;
-    context.prepare_read(Consistency::Linearizable, Permission::Anything, Scope::Any).await?;
-    let view = context.view();
-    let caller = context.caller.reauthorized(&view);
+    let (view, caller) =
+        context.read(Consistency::Linearizable, Permission::Anything, Scope::Any).await?.into_parts();
     Ok(Json(Prefixes { prefixes: context.read_history(move || describe(&view, &caller)).await? }))
 }
 
@@ -84,7 +83,7 @@ pub(super) async fn put(
         body::parse(&write.body, r#"{"max_bytes"?: SIZE, "max_keys"?: N, "keep_history"?: SIZE}"#)?;
     rule.check(&prefix).map_err(HttpError::Field)?;
 
-    let rules = current_rules(&context);
+    let rules = current_rules(&context)?;
     let change = rules.admit(&prefix, rule).map_err(Error::PrefixRule)?;
     let (PrefixRuleChanged { existed }, replayed) = write.execute(change.operation()).await?;
 
@@ -99,7 +98,7 @@ pub(super) async fn delete(
     body: Body,
 ) -> Result<Response, HttpError> {
     let prefix = editable_prefix(&context, &head).await?;
-    let rules = current_rules(&context);
+    let rules = current_rules(&context)?;
     let change = RuleChange { prefix, rule: None };
 
     // There is no rule yet, and the command would raise the feature level.
@@ -115,8 +114,9 @@ pub(super) async fn delete(
     Ok((Replayed(replayed), response(&rules, change, existed)).into_response())
 }
 
-fn current_rules(context: &RequestContext) -> RuleSet {
-    RuleSet::new(&context.view(), context.service.store_size().quota_bytes)
+fn current_rules(context: &RequestContext) -> Result<RuleSet, Error> {
+    let current = context.view_for(Permission::Admin, ALL)?;
+    Ok(RuleSet::new(current.view(), context.service.store_size().quota_bytes))
 }
 
 fn response(before: &RuleSet, change: RuleChange, existed: bool) -> Json<PrefixRuleAnswer> {
@@ -134,7 +134,7 @@ async fn editable_prefix(context: &RequestContext, head: &RequestHead) -> Result
         prefix.ok_or(HttpError::Parameters("`prefix` is missing or empty; name one, as in ?prefix=shop/"))?;
     head.reject_conditions()?;
 
-    context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
+    context.read(Consistency::Linearizable, Permission::Admin, ALL).await?;
     if context.service.declared_prefixes.load().prefixes.contains(&prefix) {
         let why = "this rule is declared in `security.prefixes`, and the leader would undo any change; edit that value instead";
         return Err(Error::PrefixRule(why.to_owned()).into());

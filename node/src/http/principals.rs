@@ -32,8 +32,7 @@ struct Admitted {
 /// Handles `GET /v1/principals`.
 pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<Json<Principals>, HttpError> {
     let after = head.query(query::PRINCIPALS)?.after.unwrap_or_default();
-    context.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
-    let view = context.view_for(Permission::Admin, ALL)?;
+    let view = context.read(Consistency::Linearizable, Permission::Admin, ALL).await?.into_view();
 
     let now_ms = context.status().cluster_time_ms;
     let admitted = Admitted {

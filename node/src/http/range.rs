@@ -19,7 +19,7 @@ use super::moment;
 use super::page::{Cursor, PAGE_BYTES_MAX, PageEnd};
 use super::query::{self, Query};
 use super::receive;
-use crate::service::{Error, RequestContext};
+use crate::service::{Consistency, Error, RequestContext};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -122,14 +122,17 @@ async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, 
 
     // Every page is authorized for the whole range, and read at the revision of the first page.
     let scope = span.scope();
-    let age_ms = context.prepare_read(query.consistency, Permission::Read, scope).await?;
+    let current = context.read(query.consistency, Permission::Read, scope).await?;
+    let age_ms = current.age_ms();
     let wanted_revision = match &cursor {
         Some(cursor) => Some(cursor.revision),
-        None => moment::revision_to_read(context, &query, span.bounds()).await?,
+        None => moment::revision_to_read(context, &current, &query, span.bounds()).await?,
     };
     let view = match wanted_revision {
-        Some(revision) => context.view_at_least(revision, scope).await?.reaching(revision, span.bounds()),
-        None => context.view_for(Permission::Read, scope)?,
+        Some(revision) => {
+            context.view_at_least(revision, scope).await?.into_view().reaching(revision, span.bounds())
+        }
+        None => current.into_view(),
     };
     let revision = wanted_revision.unwrap_or_else(|| view.revision());
 
@@ -334,10 +337,7 @@ fn remaining_range(span: KeyInterval, query: &Query) -> Result<KeyInterval, Http
 /// many keys before it were deleted. Otherwise applying the deletion would repeat the search, and all writes
 /// would wait for it.
 async fn skip_tombstones(context: &RequestContext, span: KeyInterval) -> Result<KeyInterval, Error> {
-    let scope = span.scope();
-    context.authorize(Permission::Write, scope).await?;
-    context.confirm_read().await?;
-    let view = context.view_for(Permission::Write, scope)?;
+    let view = context.read(Consistency::Linearizable, Permission::Write, span.scope()).await?.into_view();
 
     let find = move || {
         let end = span.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));

@@ -74,7 +74,7 @@ impl HttpApi {
         }
 
         let status = self.service.handle.status();
-        let revision = self.service.view().revision();
+        let revision = self.service.revision();
         let cached = self.status_headers.load();
         if cached.matches(&status) {
             cached.add_to(headers, revision);

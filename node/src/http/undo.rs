@@ -213,8 +213,11 @@ impl Undo {
 /// Plans the batch on the current state. Also returns the parts of the response that the batch does not
 /// determine.
 async fn plan(context: &RequestContext, undo: &Arc<Undo>) -> Result<(RevertBatch, RevertAnswer), Error> {
-    context.prepare_read(Consistency::Linearizable, Permission::Read, undo.scope()).await?;
-    let view = context.view_for(Permission::Read, undo.scope())?.with_kept_history(undo.span.bounds());
+    let view = context
+        .read(Consistency::Linearizable, Permission::Read, undo.scope())
+        .await?
+        .into_view()
+        .with_kept_history(undo.span.bounds());
 
     let last = undo.revisions.last().unwrap_or_default();
     let newest = view.revision();

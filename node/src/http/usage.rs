@@ -28,9 +28,9 @@ const PAGE_BYTES: usize = 4 << 20;
 /// Handles `GET /v1/usage`.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Json<UsageAnswer>, HttpError> {
     let span = KeyInterval::from_prefix(&head.query(query::USAGE)?.prefix.unwrap_or_default());
-    context.prepare_read(Consistency::Linearizable, Permission::Read, span.scope()).await?;
+    context.read(Consistency::Linearizable, Permission::Read, span.scope()).await?;
     let read = context.start_long_read().await?;
-    let view = context.view_for(Permission::Read, span.scope())?.with_kept_history(span.bounds());
+    let view = context.view_for(Permission::Read, span.scope())?.into_view().with_kept_history(span.bounds());
 
     let mut survey = Survey {
         read,

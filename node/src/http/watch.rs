@@ -62,7 +62,7 @@ async fn open(context: &RequestContext, head: &RequestHead) -> Result<Response, 
 
     // The first progress event claims that the watch is up to date, so a quorum has to confirm the revision.
     context.confirm_read().await?;
-    let view = context.view_for(Permission::Read, keys.scope())?;
+    let view = context.view_for(Permission::Read, keys.scope())?.into_view();
     let newest = view.revision();
 
     // A client that reconnects repeats its `from`, so the later of the two positions counts.

@@ -12,10 +12,12 @@ use crate::config::Roles;
 use crate::kubernetes::{Api, ApiError};
 use crate::roles;
 use crate::service::{Error, RuleChange, Service};
+use crate::shell::Handle;
+use arc_swap::ArcSwap;
 use balsa_engine::status::{Phase, Role};
 use balsa_store::access::ADMIN;
 use balsa_store::command::{self, Caller, Command, Operation, PutRole};
-use balsa_store::{Access, View};
+use balsa_store::{Access, Reader, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,14 +44,21 @@ enum SyncError {
 
 /// Runs forever. Writes only while this node is the leader, and roles only if all members have the cluster
 /// key.
-pub(super) async fn keep(setting: Roles, api: Option<Api>, service: Arc<Service>) {
+pub(super) async fn keep(
+    setting: Roles,
+    api: Option<Api>,
+    service: Arc<Service>,
+    handle: Handle,
+    reader: Arc<ArcSwap<Reader>>,
+) {
     let mut last_error = None;
     let mut follower_due = Instant::now();
-    let mut keeper = Keeper { setting, api, service, recorded: None, pending_rules: Vec::new() };
+    let mut keeper =
+        Keeper { setting, api, service, handle, reader, recorded: None, pending_rules: Vec::new() };
 
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let status = keeper.service.handle.status();
+        let status = keeper.handle.status();
         let leads = status.phase == Phase::Running && status.role == Role::Leader;
         if !leads && Instant::now() < follower_due {
             continue;
@@ -72,6 +81,8 @@ struct Keeper {
     setting: Roles,
     api: Option<Api>,
     service: Arc<Service>,
+    handle: Handle,
+    reader: Arc<ArcSwap<Reader>>,
     /// The names that this leader has last recorded as declared.
     recorded: Option<BTreeSet<String>>,
     /// The changes to prefix rules that the previous comparison called for.
@@ -82,7 +93,7 @@ impl Keeper {
     async fn sync(&mut self, leads: bool) -> Result<(), SyncError> {
         // The view is older than the declaration, so a deposed leader cannot undo what its successor did for
         // a newer one.
-        let view = self.service.view();
+        let view = self.reader.load().view();
         let recorded = self.recorded.take();
         let declarations = match &self.api {
             Some(api) => api.declarations().await?,
@@ -164,7 +175,7 @@ impl Keeper {
         let caller =
             Caller { name: "root".to_owned(), judged_at: view.position().access, ..Caller::default() };
         let command = Command { caller: Some(caller), ..Command::of(operation) };
-        match self.service.handle.write(&command, Instant::now() + INTERVAL).await?.result {
+        match self.handle.write(&command, Instant::now() + INTERVAL).await?.result {
             Some(rejected) if rejected.is_rejection() => Err(Error::from_reply(rejected, false)),
             _ => Ok(()),
         }

@@ -346,7 +346,9 @@ impl Startup<'_> {
         let has_declared_roles = listeners.key.is_some() && config.roles.is_some();
         if has_declared_roles || settings.kubernetes.is_some() {
             let roles = config.roles.clone().unwrap_or_default();
-            tasks.spawn(declarations::keep(roles, settings.kubernetes.clone(), listeners.service.clone()));
+            let Listeners { service, handle, reader, .. } = listeners;
+            let api = settings.kubernetes.clone();
+            tasks.spawn(declarations::keep(roles, api, service.clone(), handle.clone(), reader.clone()));
         }
 
         if config.topology_host.is_some() || config.topology_zone.is_some() {

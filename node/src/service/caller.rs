@@ -177,7 +177,7 @@ impl Caller {
 
     /// Returns this caller with its permissions in `view`. It becomes anonymous if its token was revoked or
     /// has expired, or its password was replaced.
-    pub(crate) fn reauthorized(&self, view: &View) -> Caller {
+    pub(super) fn reauthorized(&self, view: &View) -> Caller {
         let access = view.access();
         let revocation = match &self.principal {
             Some(principal) => principal.revocation(access).map(Box::new),

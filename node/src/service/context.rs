@@ -15,7 +15,7 @@ use balsa_engine::request::{AdminReply, AdminRequest, ReadError, Unavailable};
 use balsa_engine::status::{Phase, Status};
 use balsa_store::access::{ALL, ANONYMOUS, Scope};
 use balsa_store::command::{Permission, Value};
-use balsa_store::{HistoryError, LeaseInfo, View};
+use balsa_store::{HistoryError, View};
 use futures_util::TryFutureExt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -159,7 +159,7 @@ impl RequestContext {
         } else {
             self.confirm_read().await?;
         }
-        Ok(self.caller.reauthorized(&self.view()))
+        Ok(self.latest_caller())
     }
 
     /// Creates the context of another request by this caller, for the next message of a stream.
@@ -168,7 +168,7 @@ impl RequestContext {
         trace.set_principal(self.caller.name(), self.caller.audit_name());
         RequestContext {
             service: Arc::clone(&self.service),
-            caller: self.caller.reauthorized(&self.view()),
+            caller: self.latest_caller(),
             trace,
             timeout: self.timeout,
         }
@@ -194,12 +194,6 @@ impl RequestContext {
         self.service.handle.status()
     }
 
-    /// Returns the remaining time of a lease, as far as this node knows. The status may be older than the
-    /// last renewal.
-    pub(crate) fn remaining_ms(&self, lease: &LeaseInfo) -> u64 {
-        lease.deadline_ms.saturating_sub(self.status().cluster_time_ms).min(lease.ttl_ms)
-    }
-
     /// Returns the limits on requests.
     pub(crate) fn limits(&self) -> &Limits {
         &self.service.limits
@@ -211,37 +205,13 @@ impl RequestContext {
     }
 
     /// Returns the store's latest published state, without checking permissions or consistency.
-    pub(crate) fn view(&self) -> View {
+    pub(super) fn view(&self) -> View {
         self.service.view()
     }
 
-    /// Authorizes a read and waits until this node's state satisfies `consistency`. For a stale read, returns
-    /// the maximum age of that state in milliseconds.
-    ///
-    /// Roles may change during the wait, so take the view with [`RequestContext::view_for`], which checks
-    /// again.
-    pub(crate) async fn prepare_read(
-        &self,
-        consistency: Consistency,
-        can: Permission,
-        over: Scope<'_>,
-    ) -> Result<Option<u64>, Error> {
-        self.trace.uses(over);
-        self.prepare_read_if(consistency, |caller| caller.check(can, over)).await
-    }
-
-    /// Authorizes a read with a custom permission check, and waits until this node's state satisfies
-    /// `consistency`. For a stale read, returns the maximum age of that state in milliseconds.
-    ///
-    /// Roles may change during the wait, so take the view with [`RequestContext::view_if`], which checks
-    /// again.
-    pub(crate) async fn prepare_read_if(
-        &self,
-        consistency: Consistency,
-        check: impl Fn(&Caller) -> Result<(), AccessError>,
-    ) -> Result<Option<u64>, Error> {
-        self.authorize_if(check).await?;
-
+    /// Waits until this node's state satisfies `consistency`. For a stale read, returns the maximum age of
+    /// that state in milliseconds.
+    pub(super) async fn wait_for_consistency(&self, consistency: Consistency) -> Result<Option<u64>, Error> {
         match consistency {
             Consistency::Linearizable => self.confirm_read().await.map(|()| None),
             Consistency::Stale => {
@@ -249,74 +219,6 @@ impl RequestContext {
                 let age = (self.service.applied_age)();
                 Ok(Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)))
             }
-        }
-    }
-
-    /// Waits until the store has reached `revision`, and returns the store's state if the caller may read the
-    /// keys in `over`.
-    pub(crate) async fn view_at_least(&self, revision: u64, over: Scope<'_>) -> Result<View, Error> {
-        let published = self.service.hub.published().listen();
-        let reached = |view: View| (view.revision() >= revision).then_some(());
-        if self.wait_for(self.deadline(), || published.next(), reached).await.is_none() {
-            return Err(Error::FutureRevision { wanted: revision, newest: self.view().revision() });
-        }
-        self.view_for(Permission::Read, over)
-    }
-
-    /// Waits until all keys of a lease that expired or was revoked at `revision` are deleted, so that later
-    /// reads do not find them. If the deadline passes first, the remaining keys are still deleted afterwards.
-    pub(crate) async fn wait_for_lease_cleanup(&self, lease: u64, revision: u64) {
-        let published = self.service.hub.published().listen();
-        let is_done = |view: View| {
-            let is_deleted = view.revision() >= revision && view.keys_of_lease(lease, 1).is_empty();
-            // A damaged store applies nothing, so waiting would be in vain.
-            (is_deleted || view.damage().is_some()).then_some(())
-        };
-        let _ = self.wait_for(self.deadline(), || published.next(), is_done).await;
-    }
-
-    /// Fails with a permission error if a lease is alive but belongs to another caller. The store reports
-    /// such a lease as missing, which a client would take for expiry.
-    pub(crate) async fn check_lease_owner(&self, lease: u64) -> Result<(), Error> {
-        if self.caller.rights().is_admin() {
-            return Ok(());
-        }
-
-        self.confirm_read().await?;
-        let view = self.view();
-        if view.lease(lease).is_none() {
-            return Ok(());
-        }
-
-        // As in the store, a lease without an owner is open to whoever may write all its keys.
-        let caller = self.caller.reauthorized(&view);
-        let may_write = |key: &[u8]| caller.rights().check(Permission::Write, Scope::One(key)).is_ok();
-        let may_use = match view.owner_of_lease(lease) {
-            Some(owner) => owner == caller.name(),
-            None => {
-                let keys = self.read_large(move || view.keys_of_lease(lease, usize::MAX)).await?;
-                keys.iter().all(|key| may_write(key))
-            }
-        };
-
-        // Only an administrator may use another caller's lease, so that is the permission to report.
-        if may_use { Ok(()) } else { Ok(caller.check(Permission::Admin, ALL)?) }
-    }
-
-    /// Returns up to `limit` leases with numbers above `above`. A caller that may not read all keys sees only
-    /// its own leases.
-    pub(crate) async fn visible_leases(
-        &self,
-        view: View,
-        above: u64,
-        limit: usize,
-    ) -> Result<Vec<LeaseInfo>, Error> {
-        let caller = self.caller.reauthorized(&view);
-        match caller.check(Permission::Read, ALL) {
-            Ok(()) => Ok(view.leases_above(above, limit)),
-            // Anonymous callers own no leases, and an empty list would hide that they must authenticate.
-            Err(denied) if caller.name() == ANONYMOUS => Err(denied.into()),
-            Err(_) => self.read_large(move || view.leases_of(Some(caller.name()), above, limit)).await,
         }
     }
 
@@ -347,24 +249,6 @@ impl RequestContext {
             }
         };
         tokio::time::timeout_at(tokio::time::Instant::from_std(deadline), waiting).await.ok()
-    }
-
-    /// Returns this node's published state if its roles give the caller this permission. The roles may have
-    /// changed since the request arrived.
-    pub(crate) fn view_for(&self, can: Permission, over: Scope<'_>) -> Result<View, Error> {
-        self.view_if(|caller| caller.check(can, over))
-    }
-
-    /// Returns this node's published state if the caller passes the permission check under the roles in that
-    /// state.
-    pub(crate) fn view_if(&self, check: impl Fn(&Caller) -> Result<(), AccessError>) -> Result<View, Error> {
-        let view = self.service.view();
-        if self.caller.is_authorized_at(view.position().access) {
-            check(&self.caller)?;
-        } else {
-            check(&self.caller.reauthorized(&view))?;
-        }
-        Ok(view)
     }
 
     /// Waits until the store is recent enough for a linearizable read that starts now.
@@ -473,8 +357,8 @@ impl RequestContext {
 
     /// Raises the cluster's feature level to at least `level`.
     pub(crate) async fn raise_level(&self, level: u32) -> Result<(), Error> {
-        self.prepare_read(Consistency::Linearizable, Permission::Admin, ALL).await?;
-        if self.view_for(Permission::Admin, ALL)?.position().level() < level {
+        let position = self.read(Consistency::Linearizable, Permission::Admin, ALL).await?.view().position();
+        if position.level() < level {
             let at = Moment::now(&self.status());
             within_grace(self.deadline(), self.service.handle.raise_level(level, self.deadline())).await??;
             self.observe_raise(level, at, Cause::Administrator);

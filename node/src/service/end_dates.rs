@@ -1,5 +1,6 @@
 //! The end dates of tokens and certificates, for status and the metrics.
 
+use super::authorized_view::AuthorizedView;
 use super::context::RequestContext;
 use super::state::Service;
 use crate::expiry::{self, Credential, Kind};
@@ -62,13 +63,13 @@ impl Service {
 
 impl RequestContext {
     /// Describes the credentials that expire soon or have expired, as far as the caller may know.
-    pub(crate) fn expiry_notes(&self, view: &View, status: &Status) -> Vec<Finding> {
-        let caller = self.caller.reauthorized(view);
+    pub(super) fn expiry_notes(&self, latest: &AuthorizedView<'_>, status: &Status) -> Vec<Finding> {
+        let caller = latest.caller();
         let may_know = |credential: &Credential| {
             credential.slot.is_some() || caller.rights().is_admin() || caller.name() == credential.name
         };
 
-        let all = self.service.credentials(view, status);
+        let all = self.service.credentials(latest.view(), status);
         let mut due = expiry::relied_on(&all);
         due.retain(|credential| credential.is_due() && may_know(credential));
 

@@ -1,5 +1,6 @@
 //! The time and the cause of the feature level's last raise, which ends the way back to older releases.
 
+use super::authorized_view::AuthorizedView;
 use super::context::RequestContext;
 use super::state::Service;
 use crate::gossip::{Facts, LevelRaise, Moment};
@@ -66,17 +67,21 @@ impl RequestContext {
     }
 
     /// Returns the origin of the current level, if it is known. Only an administrator learns the caller.
-    pub(crate) fn level_origin(&self, view: &View, status: &Status) -> Option<FeatureLevelOrigin> {
+    pub(super) fn level_origin(
+        &self,
+        latest: &AuthorizedView<'_>,
+        status: &Status,
+    ) -> Option<FeatureLevelOrigin> {
         let raise = self.service.gossip.state().known.level.clone();
         let LevelRaise { caller, mut origin, .. } =
             raise.filter(|raise| raise.level == status.feature_level)?;
-        origin.caller = caller.filter(|_| self.caller.reauthorized(view).rights().is_admin());
+        origin.caller = caller.filter(|_| latest.caller().rights().is_admin());
         Some(origin)
     }
 }
 
 /// Returns the note about a recent raise by a write.
-pub(crate) fn level_note(level: u32, origin: &FeatureLevelOrigin) -> Option<Finding> {
+pub(super) fn level_note(level: u32, origin: &FeatureLevelOrigin) -> Option<Finding> {
     let is_recent = crate::recent::now_ms().saturating_sub(origin.since_ms) < NOTE_MS;
     (origin.by_write && is_recent)
         .then(|| Finding::note("BalsaFeatureLevelRaised", origin.describe(level), Vec::new()))

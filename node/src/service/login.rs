@@ -6,9 +6,47 @@ use super::auth::login_token;
 use super::auth::passwords::Fingerprints;
 use super::context::RequestContext;
 use super::error::Error;
-use balsa_store::command::User;
+use super::state::Service;
+use balsa_store::access::Scope;
+use balsa_store::command::{Permission, User};
 use balsa_tls::ClientTls;
 use balsa_wire::secrets;
+
+/// The facts that etcd's login methods disclose to callers without permissions.
+pub(crate) struct LoginState {
+    pub(crate) revision: u64,
+    /// The index of the last log entry that changed roles, users or tokens.
+    pub(crate) access_changed_at: u64,
+    pub(crate) allows_anonymous_writes: bool,
+    pub(crate) user: LoginUser,
+}
+
+/// The kind of user that a name stands for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LoginUser {
+    Unknown,
+    WithoutPassword,
+    WithPassword,
+}
+
+impl Service {
+    /// Returns this node's latest facts about logins, for the user `name`.
+    pub(crate) fn login_state(&self, name: &str) -> LoginState {
+        let view = self.view();
+        let user = match view.access().users().get(name) {
+            None => LoginUser::Unknown,
+            Some(user) if user.hash.is_empty() => LoginUser::WithoutPassword,
+            Some(_) => LoginUser::WithPassword,
+        };
+
+        LoginState {
+            revision: view.revision(),
+            access_changed_at: view.position().access,
+            allows_anonymous_writes: view.access().anonymous().check(Permission::Write, Scope::Any).is_ok(),
+            user,
+        }
+    }
+}
 
 impl RequestContext {
     /// Exchanges a password for a login token. Returns `None` if it is not meant as a user's password, but as

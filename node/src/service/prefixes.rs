@@ -24,8 +24,7 @@ impl RequestContext {
     /// batches. For a prefix that the caller may not read, fails instead if the write alone would.
     pub(crate) async fn quota_effects(&self, operation: Operation) -> Result<Vec<QuotaEffect>, Error> {
         let Operation::Bulk(bulk) = operation else { return Ok(Vec::new()) };
-        let view = self.view();
-        let caller = self.caller.reauthorized(&view);
+        let (view, caller) = self.latest().into_parts();
         let quotas = self.read_large(move || view.quota_effects(&bulk)).await??;
 
         let mut effects = Vec::new();

@@ -1,6 +1,7 @@
 //! The principals and prefixes that are near a limit, for status and the metrics, and the principals' shares
 //! of the connections.
 
+use super::authorized_view::AuthorizedView;
 use super::caller::Caller;
 use super::context::RequestContext;
 use super::error::Error;
@@ -56,30 +57,31 @@ impl RequestContext {
     }
 
     /// Describes the limits and quotas that are nearly reached, as far as the caller may know.
-    pub(crate) fn pressure_findings(&self, view: &View) -> Vec<Finding> {
-        let caller = self.caller.reauthorized(view);
+    pub(super) fn pressure_findings(&self, latest: &AuthorizedView<'_>) -> Vec<Finding> {
+        let view = latest.view();
+        let caller = latest.caller();
         let mut findings = Vec::new();
 
         // The store's tables are the same on all members.
         let has_shares = view.position().level() >= SHARES_LEVEL;
         for table in view.crowded_tables() {
-            findings.push(limit_finding(&caller, table, has_shares));
+            findings.push(limit_finding(caller, table, has_shares));
         }
         for table in self.service.crowded_table_space(view) {
-            findings.push(limit_finding(&caller, &table, true));
+            findings.push(limit_finding(caller, &table, true));
         }
 
         // The budgets belong to this node, so their findings name its slot.
         for budget in self.service.crowded_budgets() {
-            let finding = limit_finding(&caller, &budget, true);
+            let finding = limit_finding(caller, &budget, true);
             let slot = self.status().slot;
             let sentence = format!("Slot {slot}: {}", finding.sentence);
             findings.push(Finding { slots: vec![slot], sentence, ..finding });
         }
 
-        findings.extend(quota_findings(&caller, view));
-        findings.extend(self.service.declared_prefixes.load().findings(&caller));
-        findings.extend(self.throttling_note(&caller));
+        findings.extend(quota_findings(caller, view));
+        findings.extend(self.service.declared_prefixes.load().findings(caller));
+        findings.extend(self.throttling_note(caller));
         findings
     }
 

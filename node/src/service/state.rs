@@ -237,8 +237,18 @@ impl Service {
     }
 
     /// Returns the store's latest published state.
-    pub(crate) fn view(&self) -> View {
+    pub(super) fn view(&self) -> View {
         self.reader.load().view()
+    }
+
+    /// Returns the revision that this node has applied, which every response discloses.
+    pub(crate) fn revision(&self) -> u64 {
+        self.view().revision()
+    }
+
+    /// Returns the feature level that this node has applied.
+    pub(crate) fn feature_level(&self) -> u32 {
+        self.view().position().level()
     }
 
     /// Returns whether the store is damaged, in which case this node serves no reads.

@@ -49,8 +49,8 @@ impl Keeper {
     /// Returns whether the newest state calls for the same changes. An older view, such as that of a new
     /// leader, may lack a kept history that the plan would then discard.
     async fn is_current(&self, plan: &RulePlan, declaration: &Declaration) -> bool {
-        self.service.handle.confirm_read(Instant::now() + INTERVAL).await.is_ok()
-            && RulePlan::new(&self.rules(&self.service.view()), declaration).changes == plan.changes
+        self.handle.confirm_read(Instant::now() + INTERVAL).await.is_ok()
+            && RulePlan::new(&self.rules(&self.reader.load().view()), declaration).changes == plan.changes
     }
 
     /// Writes a plan's changes, and adds those that fail to its problems.

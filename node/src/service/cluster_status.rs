@@ -1,0 +1,134 @@
+//! The cluster's status as this node sees it, with the findings that the caller may know.
+
+use super::authorized_view::AuthorizedView;
+use super::context::RequestContext;
+use super::level_origin::level_note;
+use super::state::Service;
+use crate::recent;
+use balsa_engine::status::Status;
+use balsa_status::{describe, diagnostics};
+use balsa_store::access::{ALL, Scope};
+use balsa_store::command::Permission;
+use balsa_store::{STAMPS_LEVEL, View};
+use balsa_tls::{ClientTls, PeerTls};
+use balsa_wire::access::{Anonymous, Peers, Security};
+use balsa_wire::backup_status::BackupStatus;
+use balsa_wire::cluster::{ClusterAnswer, FeatureLevelOrigin, StoreState};
+use balsa_wire::history::HistoryStatus;
+use balsa_wire::verdict::topology::Topology;
+use balsa_wire::verdict::{self, Diagnostics, Outlook, Platform};
+use serde::Serialize;
+
+/// The cluster's status. It extends [`ClusterAnswer`], which cannot gain fields without breaking
+/// programs that construct it.
+#[derive(Serialize)]
+pub(crate) struct ClusterStatus {
+    #[serde(flatten)]
+    cluster: ClusterAnswer,
+    security: Security,
+    #[serde(flatten)]
+    outlook: Outlook,
+    diagnostics: Diagnostics,
+    topology: Topology,
+    history: HistoryStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    feature_level_origin: Option<FeatureLevelOrigin>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backups: Option<BackupStatus>,
+}
+
+impl RequestContext {
+    /// Assembles the cluster's status from this node's state. Works without a leader.
+    pub(crate) fn cluster_status(&self) -> ClusterStatus {
+        let status = self.status();
+        let latest = self.latest();
+        let view = latest.view();
+
+        let cluster = describe(&status, store_state(&latest));
+        let standing = self.service.recent.load().standing(&status, recent::now_ms());
+        let diagnostics = diagnostics(&status);
+        let topology = self.service.locations.of(&status);
+        let backup_report = self.service.scheduled_backups.load_full();
+
+        // Each source adds its findings, and the verdict follows from all of them.
+        let place = &self.service.place;
+        let platform = Platform { place, container_engine: crate::container::engine() };
+        let (mut quorum, mut findings) = verdict::assess_quorum(&cluster, &standing, &diagnostics, platform);
+        balsa_status::space::add_findings(&status, &cluster, place, &mut findings);
+        balsa_status::notices::add_findings(&status, place, &mut quorum, &mut findings);
+        findings.extend(topology.findings(&cluster, &[], place, &mut quorum));
+        findings.extend(
+            backup_report.as_ref().and_then(|report| report.finding(&status.peer_backups, recent::now_ms())),
+        );
+        findings.extend(self.pressure_findings(&latest));
+        findings.extend(self.expiry_notes(&latest, &status));
+        let level_origin = self.level_origin(&latest, &status);
+        findings.extend(level_origin.as_ref().and_then(|origin| level_note(status.feature_level, origin)));
+        let verdict = verdict::conclude(quorum, &mut findings);
+
+        let outlook = Outlook {
+            name: self.service.cluster_name.clone(),
+            verdict,
+            findings,
+            standing,
+            keys: view.stats().live_keys,
+            oldest_revision: view.compacted_revision(),
+        };
+        ClusterStatus {
+            cluster,
+            history: history_status(&status, view),
+            security: security(&self.service, view),
+            outlook,
+            diagnostics,
+            topology,
+            feature_level_origin: level_origin,
+            backups: backup_report.map(|report| report.at(recent::now_ms())),
+        }
+    }
+}
+
+/// Describes this node's store, as far as the caller may know.
+fn store_state(latest: &AuthorizedView<'_>) -> StoreState {
+    let view = latest.view();
+
+    // The store's digest is an unkeyed hash, so it would let a caller confirm a guess about a value that the
+    // caller may not read.
+    let may_read_all = latest.caller().check(Permission::Read, ALL).is_ok();
+    StoreState {
+        applied_index: view.applied_index(),
+        revision: view.revision(),
+        digest: if may_read_all { format!("{:032x}", view.digest()) } else { String::new() },
+    }
+}
+
+/// Describes how far back the times of revisions are known, and whether recording them needs a higher feature
+/// level.
+fn history_status(status: &Status, view: &View) -> HistoryStatus {
+    // A damaged or outdated store may be behind the cluster's feature level.
+    let is_level_known = view.damage().is_none() && !status.is_store_outdated;
+    let lacks_stamps = is_level_known && view.position().level() < STAMPS_LEVEL;
+    HistoryStatus {
+        oldest_time_ms: view.position().timeline.map(|times| times.first_ms),
+        needs_feature_level: lacks_stamps.then_some(STAMPS_LEVEL),
+    }
+}
+
+/// Summarizes how peers are authenticated, and what anonymous callers may do.
+fn security(service: &Service, view: &View) -> Security {
+    let peers = service.tls.as_ref().map(ClientTls::peers);
+    let anonymous = view.access().anonymous();
+    Security {
+        peers: match peers {
+            None => Peers::Plain,
+            Some(peers) if peers.is_closed() => Peers::Tls,
+            Some(_) => Peers::Mixed,
+        },
+        anonymous: match anonymous.check(Permission::Anything, Scope::Any) {
+            Err(_) => Anonymous::Nothing,
+            Ok(()) if service.lacks_initial_roles(view) => Anonymous::Nothing,
+            Ok(()) if anonymous.is_admin() => Anonymous::Everything,
+            Ok(()) => Anonymous::Some,
+        },
+        keys: peers.map(PeerTls::names).unwrap_or_default(),
+    }
+}
