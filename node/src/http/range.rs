@@ -19,17 +19,15 @@ use super::moment;
 use super::page::{Cursor, PAGE_BYTES_MAX, PageEnd};
 use super::query::{self, Query};
 use super::receive;
-use crate::service::{Consistency, Error, RequestContext};
+use crate::service::{Consistency, Error, KeyInterval, RequestContext};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use balsa_engine::request::WriteError;
-use balsa_store::access::{Scope, end_of_prefix};
 use balsa_store::command::{DeleteRange, Operation, Permission, RANGE_DELETE_KEYS, RangeDeleted};
-use balsa_store::{KeyRange, Order, Page, Scan, Values};
+use balsa_store::{Order, Page, Scan, Values};
 use balsa_wire::header;
 use balsa_wire::txn::RangeDeletion;
-use bytes::Bytes;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use std::ops::Bound;
@@ -43,66 +41,6 @@ const COUNT_MAX: u64 = 100_000;
 /// the delete is applied would hold up other writes.
 const SLOW_SEARCH: Duration = Duration::from_millis(5);
 
-/// A range of keys, with an inclusive start and an exclusive end. Without an end, it includes all later keys.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct KeyInterval {
-    pub(super) start: Bytes,
-    pub(super) end: Option<Bytes>,
-}
-
-impl KeyInterval {
-    /// Returns the range of all keys with a prefix.
-    pub(super) fn from_prefix(prefix: &str) -> KeyInterval {
-        let prefix = prefix.as_bytes();
-        KeyInterval { start: Bytes::copy_from_slice(prefix), end: end_of_prefix(prefix) }
-    }
-
-    /// Returns the range that has only `key`.
-    pub(super) fn of_key(key: &str) -> KeyInterval {
-        KeyInterval { start: key.to_owned().into(), end: Some(format!("{key}\0").into()) }
-    }
-
-    /// Returns the key range that the query parameters describe, or `None` if they conflict.
-    pub(super) fn new(prefix: Option<&str>, start: Option<&str>, end: Option<&str>) -> Option<KeyInterval> {
-        if let Some(prefix) = prefix {
-            return (start.is_none() && end.is_none()).then(|| KeyInterval::from_prefix(prefix));
-        }
-        let start = Bytes::copy_from_slice(start.unwrap_or_default().as_bytes());
-        Some(KeyInterval { start, end: end.map(|end| Bytes::copy_from_slice(end.as_bytes())) })
-    }
-
-    fn from_query(query: &Query) -> Result<KeyInterval, HttpError> {
-        KeyInterval::new(query.prefix.as_deref(), query.start.as_deref(), query.end.as_deref())
-            .ok_or(HttpError::Parameters("use either `prefix`, or `start` and `end`"))
-    }
-
-    /// Returns the part of this key range that starts at `first`, its first existing key. The result is empty
-    /// if `first` is `None`.
-    fn beginning_at(self, first: Option<Bytes>) -> KeyInterval {
-        match first {
-            Some(key) => KeyInterval { start: key, end: self.end },
-            None => KeyInterval { end: Some(self.start.clone()), start: self.start },
-        }
-    }
-
-    pub(super) fn scope(&self) -> Scope<'_> {
-        Scope::Range(&self.start, self.end.as_deref())
-    }
-
-    pub(super) fn bounds(&self) -> KeyRange<'_> {
-        let start = if self.start.is_empty() { Bound::Unbounded } else { Bound::Included(&self.start[..]) };
-        (start, self.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded))
-    }
-
-    pub(super) fn contains(&self, key: &[u8]) -> bool {
-        self.start <= key && self.end.as_ref().is_none_or(|end| key < &end[..])
-    }
-
-    fn is_everything(&self) -> bool {
-        self.start.is_empty() && self.end.is_none()
-    }
-}
-
 /// Handles GET and HEAD of `/v1/kv`, which read a range of keys.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     within_budget(&context, || read(&context, &head)).await
@@ -112,7 +50,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
 async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::RANGE_GET)?;
     conditions::check_without_etag(&head.headers)?;
-    let span = KeyInterval::from_query(&query)?;
+    let span = interval_of(&query)?;
     let cursor = query.cursor.as_deref().map(parse_cursor).transpose()?;
     let limit = page_limit(&query)?;
     check_combination(&query)?;
@@ -169,6 +107,11 @@ async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, 
         Ok(Json(PageResponse::new(&page, keys_only, revision)).into_response())
     };
     Ok((Revision(revision), AppliedAge(age_ms), context.read_history(read).await?).into_response())
+}
+
+fn interval_of(query: &Query) -> Result<KeyInterval, HttpError> {
+    KeyInterval::new(query.prefix.as_deref(), query.start.as_deref(), query.end.as_deref())
+        .ok_or(HttpError::Parameters("use either `prefix`, or `start` and `end`"))
 }
 
 fn parse_cursor(text: &str) -> Result<Cursor, HttpError> {
@@ -259,7 +202,7 @@ pub(super) async fn delete(
 ) -> Result<Response, HttpError> {
     let query = head.query(query::RANGE_DELETE)?;
     head.reject_conditions()?;
-    let span = KeyInterval::from_query(&query)?;
+    let span = interval_of(&query)?;
     if span.is_everything() != query.all {
         return Err(HttpError::Parameters(if query.all {
             "`all` is only for deleting every key; remove it, or the other parameters"
@@ -356,6 +299,7 @@ mod tests {
     use super::*;
     use balsa_store::command::Value;
     use balsa_wire::txn::RangeAnswer;
+    use bytes::Bytes;
 
     #[test]
     fn a_page_whose_json_grows_too_large_ends_early_with_a_cursor() {

@@ -58,17 +58,6 @@ impl AdmittedWrite<'_> {
         let request_id = self.request_id.as_ref().map(|request| id_of_part(request, part));
         WriteOptions { request_id, permit: Some(&self.permit), reverts: None }
     }
-
-    /// Executes an operation with [`Self::options_of_part`]. `reverts` is the oldest revision that the rest
-    /// of a revert needs.
-    pub(super) fn execute_part<T: WriteResult>(
-        &self,
-        part: u64,
-        operation: Operation,
-        reverts: Option<u64>,
-    ) -> impl Future<Output = Result<(T, bool), Error>> {
-        self.context.write(operation, WriteOptions { reverts, ..self.options_of_part(part) })
-    }
 }
 
 /// Returns the ID for a part of a request. After the first part, it is an idempotency key that no client can

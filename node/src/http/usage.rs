@@ -7,8 +7,7 @@
 use super::error::HttpError;
 use super::extract::RequestHead;
 use super::query;
-use super::range::KeyInterval;
-use crate::service::{Consistency, Error, LongRead, RequestContext};
+use crate::service::{Consistency, Error, KeyInterval, LongRead, RequestContext};
 use axum::Json;
 use balsa_store::command::Permission;
 use balsa_store::{Changed, HistoryError, Scan, Values, View};

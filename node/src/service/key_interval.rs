@@ -1,0 +1,61 @@
+//! An owned range of keys, which converts to a permission's scope and to the bounds of a scan.
+
+use balsa_store::KeyRange;
+use balsa_store::access::{Scope, end_of_prefix};
+use bytes::Bytes;
+use std::ops::Bound;
+
+/// A range of keys, with an inclusive start and an exclusive end. Without an end, it includes all later keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct KeyInterval {
+    pub(crate) start: Bytes,
+    pub(crate) end: Option<Bytes>,
+}
+
+impl KeyInterval {
+    /// Returns the range of all keys with a prefix.
+    pub(crate) fn from_prefix(prefix: &str) -> KeyInterval {
+        let prefix = prefix.as_bytes();
+        KeyInterval { start: Bytes::copy_from_slice(prefix), end: end_of_prefix(prefix) }
+    }
+
+    /// Returns the range that has only `key`.
+    pub(crate) fn of_key(key: &str) -> KeyInterval {
+        KeyInterval { start: key.to_owned().into(), end: Some(format!("{key}\0").into()) }
+    }
+
+    /// Returns the key range that the query parameters describe, or `None` if they conflict.
+    pub(crate) fn new(prefix: Option<&str>, start: Option<&str>, end: Option<&str>) -> Option<KeyInterval> {
+        if let Some(prefix) = prefix {
+            return (start.is_none() && end.is_none()).then(|| KeyInterval::from_prefix(prefix));
+        }
+        let start = Bytes::copy_from_slice(start.unwrap_or_default().as_bytes());
+        Some(KeyInterval { start, end: end.map(|end| Bytes::copy_from_slice(end.as_bytes())) })
+    }
+
+    /// Returns the part of this key range that starts at `first`, its first existing key. The result is empty
+    /// if `first` is `None`.
+    pub(crate) fn beginning_at(self, first: Option<Bytes>) -> KeyInterval {
+        match first {
+            Some(key) => KeyInterval { start: key, end: self.end },
+            None => KeyInterval { end: Some(self.start.clone()), start: self.start },
+        }
+    }
+
+    pub(crate) fn scope(&self) -> Scope<'_> {
+        Scope::Range(&self.start, self.end.as_deref())
+    }
+
+    pub(crate) fn bounds(&self) -> KeyRange<'_> {
+        let start = if self.start.is_empty() { Bound::Unbounded } else { Bound::Included(&self.start[..]) };
+        (start, self.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded))
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        self.start <= key && self.end.as_ref().is_none_or(|end| key < &end[..])
+    }
+
+    pub(crate) fn is_everything(&self) -> bool {
+        self.start.is_empty() && self.end.is_none()
+    }
+}
