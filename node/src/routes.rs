@@ -1,9 +1,9 @@
-//! The route table of the HTTP API: the path, the methods and the required access of each route.
+//! The route table of the HTTP API: the path, the methods, the auditing and the required access of each route.
 
 use balsa_store::command::Priority;
 
 macro_rules! routes {
-    ($($name:ident $path:literal $methods:literal,)*) => {
+    ($($name:ident $path:literal $methods:literal $audit:ident,)*) => {
         /// A route of the HTTP API. The set is fixed, so that it can be a metric label.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum Route {
@@ -23,6 +23,11 @@ macro_rules! routes {
             pub fn allow(self) -> &'static str {
                 match self { $(Route::$name => $methods,)* }
             }
+
+            /// Returns which of the route's requests belong in the audit log even if they succeed.
+            pub fn audit(self) -> Audit {
+                match self { $(Route::$name => Audit::$audit,)* }
+            }
         }
     };
 }
@@ -30,49 +35,63 @@ macro_rules! routes {
 // `/` is a route because load balancers use it as their default health check. `none` stands for any unknown
 // path.
 routes! {
-    RootKey "/{key}" "GET, HEAD, PUT, DELETE",
-    Clear "/clear" "POST",
-    KvKey "/v1/kv/{key}" "GET, HEAD, PUT, DELETE",
-    Kv "/v1/kv" "GET, HEAD, DELETE",
-    Increment "/v1/increment/{key}" "POST",
-    Txn "/v1/txn" "POST",
-    Bulk "/v1/bulk" "POST",
-    Leases "/v1/leases" "GET, HEAD, POST",
-    Lease "/v1/leases/{id}" "GET, HEAD, DELETE",
-    KeepAlive "/v1/leases/{id}/keepalive" "POST",
-    Locks "/v1/locks" "GET, HEAD",
-    Lock "/v1/locks/{name}" "GET, HEAD, POST, DELETE",
-    Sessions "/v1/sessions" "POST",
-    Watch "/v1/watch" "GET",
-    History "/v1/history" "GET, HEAD",
-    Revision "/v1/revision" "GET, HEAD",
-    Undo "/v1/undo" "POST",
-    Compact "/v1/compact" "POST",
-    Backup "/v1/backup" "GET",
-    Cluster "/v1/cluster" "GET, HEAD",
-    Samples "/v1/samples" "GET, HEAD",
-    Usage "/v1/usage" "GET, HEAD",
-    Prefixes "/v1/prefixes" "GET, HEAD, PUT, DELETE",
-    Top "/v1/top" "GET, HEAD",
-    LocalTop "/v1/top/local" "GET, HEAD",
-    Members "/v1/cluster/members" "POST",
-    Member "/v1/cluster/members/{id}" "DELETE",
-    Promote "/v1/cluster/members/{id}/promote" "POST",
-    TransferLeadership "/v1/cluster/transfer-leadership" "POST",
-    FeatureLevel "/v1/cluster/feature-level" "POST",
-    Whoami "/v1/whoami" "GET, HEAD",
-    Principals "/v1/principals" "GET, HEAD",
-    Roles "/v1/roles" "GET, HEAD",
-    Role "/v1/roles/{name}" "GET, HEAD, PUT, DELETE",
-    Tokens "/v1/tokens" "GET, HEAD, POST, DELETE",
-    Token "/v1/tokens/{id}" "DELETE",
-    Livez "/livez" "GET, HEAD",
-    Readyz "/readyz" "GET, HEAD",
-    Metrics "/metrics" "GET, HEAD",
-    OpenApi "/openapi.json" "GET, HEAD",
-    Ui "/ui/{file}" "GET, HEAD",
-    Root "/" "GET, HEAD",
-    Nothing "none" "",
+    RootKey "/{key}" "GET, HEAD, PUT, DELETE" Denials,
+    Clear "/clear" "POST" Changes,
+    KvKey "/v1/kv/{key}" "GET, HEAD, PUT, DELETE" Denials,
+    Kv "/v1/kv" "GET, HEAD, DELETE" DeleteAll,
+    Increment "/v1/increment/{key}" "POST" Denials,
+    Txn "/v1/txn" "POST" Denials,
+    Bulk "/v1/bulk" "POST" Denials,
+    Leases "/v1/leases" "GET, HEAD, POST" Denials,
+    Lease "/v1/leases/{id}" "GET, HEAD, DELETE" Denials,
+    KeepAlive "/v1/leases/{id}/keepalive" "POST" Denials,
+    Locks "/v1/locks" "GET, HEAD" Denials,
+    Lock "/v1/locks/{name}" "GET, HEAD, POST, DELETE" Denials,
+    Sessions "/v1/sessions" "POST" Denials,
+    Watch "/v1/watch" "GET" Denials,
+    History "/v1/history" "GET, HEAD" Denials,
+    Revision "/v1/revision" "GET, HEAD" Denials,
+    Undo "/v1/undo" "POST" Denials,
+    Compact "/v1/compact" "POST" Changes,
+    Backup "/v1/backup" "GET" Always,
+    Cluster "/v1/cluster" "GET, HEAD" Denials,
+    Samples "/v1/samples" "GET, HEAD" Denials,
+    Usage "/v1/usage" "GET, HEAD" Denials,
+    Prefixes "/v1/prefixes" "GET, HEAD, PUT, DELETE" Changes,
+    Top "/v1/top" "GET, HEAD" Denials,
+    LocalTop "/v1/top/local" "GET, HEAD" Denials,
+    Members "/v1/cluster/members" "POST" Changes,
+    Member "/v1/cluster/members/{id}" "DELETE" Changes,
+    Promote "/v1/cluster/members/{id}/promote" "POST" Changes,
+    TransferLeadership "/v1/cluster/transfer-leadership" "POST" Changes,
+    FeatureLevel "/v1/cluster/feature-level" "POST" Changes,
+    Whoami "/v1/whoami" "GET, HEAD" Denials,
+    Principals "/v1/principals" "GET, HEAD" Denials,
+    Roles "/v1/roles" "GET, HEAD" Denials,
+    Role "/v1/roles/{name}" "GET, HEAD, PUT, DELETE" Changes,
+    Tokens "/v1/tokens" "GET, HEAD, POST, DELETE" Changes,
+    Token "/v1/tokens/{id}" "DELETE" Changes,
+    Livez "/livez" "GET, HEAD" Denials,
+    Readyz "/readyz" "GET, HEAD" Denials,
+    Metrics "/metrics" "GET, HEAD" Denials,
+    OpenApi "/openapi.json" "GET, HEAD" Denials,
+    Ui "/ui/{file}" "GET, HEAD" Denials,
+    Root "/" "GET, HEAD" Denials,
+    Nothing "none" "" Denials,
+}
+
+/// The requests of a route that get a line in the audit log. Every denied request gets one, and so does a
+/// write that has deleted a range of keys, or is a batch of an import or an undo.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Audit {
+    /// No further requests.
+    Denials,
+    /// A `DELETE` with the parameter `all`.
+    DeleteAll,
+    /// All requests but `GET` and `HEAD`.
+    Changes,
+    /// All requests.
+    Always,
 }
 
 /// The access that a route requires, in addition to the permissions that its handler checks.

@@ -4,7 +4,7 @@ use super::activity::Activity;
 use super::conditions;
 use super::error::HttpError;
 use super::query::{self, Param, Query};
-use crate::routes::{Access, Route};
+use crate::routes::{Access, Audit, Route};
 use crate::service::{Credentials, Error, RequestContext, RequestTrace, Service};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -45,7 +45,7 @@ impl FromRequestParts<RouteState> for RequestContext {
             context.limit_timeout(timeout);
         }
 
-        let is_allowed_page = service.console.origins.allow(&parts.headers);
+        let is_allowed_page = service.console().origins.allow(&parts.headers);
         // The console's files contain no cluster data, so other sites may link to them.
         if *route != Route::Ui && !is_allowed_page {
             service.check_origin(&parts.headers)?;
@@ -141,23 +141,32 @@ fn requested_timeout(headers: &HeaderMap) -> Result<Option<Duration>, HttpError>
 
 /// Returns whether a request belongs in the audit log even if it succeeds.
 fn is_audited(route: Route, method: &Method, query: Option<&str>) -> bool {
-    match route {
-        Route::Backup => true,
-        Route::Kv => {
-            *method == Method::DELETE
-                && percent::decode_query(query.unwrap_or_default()).is_ok_and(|query| query.contains("all"))
+    match route.audit() {
+        Audit::Denials => false,
+        Audit::DeleteAll => *method == Method::DELETE && has_parameter(query.unwrap_or_default(), "all"),
+        Audit::Changes => !matches!(*method, Method::GET | Method::HEAD),
+        Audit::Always => true,
+    }
+}
+
+/// Returns whether a query has a parameter, even if the query is invalid.
+fn has_parameter(query: &str, wanted: &str) -> bool {
+    let mut names = query.split('&').map(|pair| pair.split_once('=').map_or(pair, |(name, _)| name));
+    names.any(|name| percent::decode_query(name).is_ok_and(|name| name == wanted))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_delete_is_audited_for_the_parameter_all_and_not_for_the_word() {
+        for query in ["all", "all=true", "one_batch&%61ll=1", "all=maybe&prefix=%"] {
+            assert!(is_audited(Route::Kv, &Method::DELETE, Some(query)), "{query}");
+            assert!(!is_audited(Route::Kv, &Method::GET, Some(query)), "{query}");
         }
-        Route::Clear
-        | Route::Compact
-        | Route::FeatureLevel
-        | Route::Members
-        | Route::Member
-        | Route::Promote
-        | Route::TransferLeadership
-        | Route::Role
-        | Route::Prefixes
-        | Route::Tokens
-        | Route::Token => !matches!(*method, Method::GET | Method::HEAD),
-        _ => false,
+        for query in ["prefix=small/", "prefix=all", "prefix=a%26all"] {
+            assert!(!is_audited(Route::Kv, &Method::DELETE, Some(query)), "{query}");
+        }
     }
 }
