@@ -109,7 +109,7 @@ impl Scheduler {
     /// Lists the destination, and takes a backup if it is this node's turn. Returns the time until the next
     /// poll.
     fn poll(&mut self, destination: &mut Option<Destination>) -> Result<Duration, Error> {
-        let status = self.service.handle.status();
+        let status = self.service.status();
         let Some(schedule) = self.schedule(&status) else { return Ok(STARTUP_POLL) };
         let destination = match destination {
             Some(destination) => destination,

@@ -42,7 +42,7 @@ pub(super) async fn apply(
 ) -> Result<Done, EtcdError> {
     authorize(call).await?;
     let context = &call.context;
-    let _only_change = context.service.role_change.lock().await;
+    let _only_change = context.service.begin_role_change().await;
 
     // The lock orders only this node's changes. If another node gets ahead, the compare-and-swap fails, and
     // the change is planned again.

@@ -97,10 +97,7 @@ impl Call {
     /// Returns the newest revision that this node has applied or acknowledged, for a response that contains
     /// no keys.
     pub(super) fn newest_revision(&self) -> u64 {
-        self.context
-            .service
-            .revision()
-            .max(self.context.service.acknowledged_revision.load(Ordering::Relaxed))
+        self.context.service.revision().max(self.context.service.acknowledged_revision())
     }
 
     /// Ensures that the store's revision is above 0, because etcd's clients take revision 0 for "unknown".
@@ -138,7 +135,7 @@ impl Call {
             context.wait_for_write(self.last_write.load(Ordering::Relaxed), context.deadline()).await?;
 
             // Writes on other connections get a short wait, after which the read proceeds without them.
-            let acknowledged = context.service.acknowledged_revision.load(Ordering::Relaxed);
+            let acknowledged = context.service.acknowledged_revision();
             let _ = context.wait_for_write(acknowledged, context.trace.started + OTHER_WRITES_WAIT).await;
         }
 
@@ -159,7 +156,7 @@ impl Call {
             CommandResult::EtcdTxn(EtcdTxnDone { revision, .. })
             | CommandResult::LeaseRevoked(LeaseRevoked { revision, .. }) => {
                 self.last_write.fetch_max(*revision, Ordering::Relaxed);
-                self.context.service.acknowledged_revision.fetch_max(*revision, Ordering::Relaxed);
+                self.context.service.acknowledge(*revision);
             }
             _ => {}
         }

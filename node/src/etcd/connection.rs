@@ -61,7 +61,7 @@ pub async fn serve(
 ) {
     let mut builder = auto::Builder::new(SpawnExecutor(Arc::clone(&spawn)));
     // Hyper's header timeout starts at the end of the previous response, so it serves as the idle timeout.
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(service.connection_limits.idle_timeout);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(service.connection_limits().idle_timeout);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -107,7 +107,7 @@ impl EtcdApi {
     fn client(&self, stream: &ClientStream) -> Client {
         // Other nodes do not use the etcd port, so the cluster key grants no permissions on it.
         let connection = ConnectionInfo { node_key: None, ..stream.info() };
-        let name = self.service.tls.as_ref().and_then(|tls| tls.name_in(stream.certificates()));
+        let name = self.service.tls().and_then(|tls| tls.name_in(stream.certificates()));
         Client {
             connection,
             last_write: Arc::default(),
@@ -122,9 +122,9 @@ impl ConnectionHandler for EtcdApi {
 
     async fn serve(&self, connection: Connection) {
         let Connection { stream, mut state } = connection;
-        let limits = &self.service.connection_limits;
+        let limits = self.service.connection_limits();
         let certificates = stream.certificates().to_vec();
-        let certificate_name = || self.service.tls.as_ref()?.name_in(&certificates);
+        let certificate_name = || self.service.tls()?.name_in(&certificates);
         let client = self.client(&stream);
         let is_certified = client.certificate_name.is_some();
         if !is_certified && !certificates.is_empty() && may_warn() {
@@ -136,7 +136,7 @@ impl ConnectionHandler for EtcdApi {
         let _in_use = client.certificate_name.as_deref().and_then(|name| {
             Some(
                 self.service
-                    .gossip
+                    .gossip()
                     .presented
                     .mark(&Dated::of_client(name, &Validity::of_all(&certificates))?),
             )

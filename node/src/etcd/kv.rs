@@ -95,7 +95,7 @@ pub(super) async fn read_within(
 
 /// Returns the revision and the result of a transaction that has exactly one operation.
 fn single_result(call: &Call, done: EtcdTxnDone) -> Result<(u64, EtcdOpResultKind), EtcdError> {
-    count_operations(&call.context.service.metrics, &done.results);
+    count_operations(call.context.service.metrics(), &done.results);
     let result = done.results.into_iter().next().and_then(|result| result.kind);
     Ok((done.revision, result.ok_or_else(EtcdError::unexpected_reply)?))
 }

@@ -22,7 +22,7 @@ use tonic::Code;
 /// Handles `GET /metrics`. As on the HTTP port, it needs no credentials, but rejects cross-origin requests.
 pub(super) async fn serve(State(service): State<Arc<Service>>, headers: HeaderMap) -> Response {
     let text = service.check_origin(&headers).map_err(EtcdError::from).and_then(|()| {
-        let id = format!("{:x}", service.handle.status().node.map_or(0, |node| node.0));
+        let id = format!("{:x}", service.status().node.map_or(0, |node| node.0));
         let info = [("server_version", VERSION), ("cluster_version", CLUSTER_VERSION), ("server_id", &id)];
         service
             .current_metrics()
@@ -70,7 +70,7 @@ impl CountedCall {
 
         self.stream_end = Some(end);
         let mut meter = StreamMeter::new(service, trace);
-        let sent_bytes = service.metrics.etcd_sent_bytes.clone();
+        let sent_bytes = service.metrics().etcd_sent_bytes.clone();
 
         // The closure owns `self`, so the call is counted when the body is dropped.
         response.map(|body| {

@@ -138,7 +138,7 @@ impl Protocol {
     ) -> Result<Messages<Q>, EtcdError> {
         Ok(match self {
             Protocol::Grpc => {
-                let received_bytes = call.context.service.metrics.etcd_received_bytes.clone();
+                let received_bytes = call.context.service.metrics().etcd_received_bytes.clone();
                 let body = body.map_frame(move |frame| {
                     received_bytes.inc_by(frame.data_ref().map_or(0, |data| data.len() as u64));
                     frame
@@ -172,7 +172,7 @@ impl Protocol {
                 LARGE_MULTIPLEXED_BYTES,
                 call.context.trace.redeem_reservation() || call.has_written(),
             );
-            tracked.inspect(|bytes| service.metrics.etcd_sent_bytes.inc_by(bytes.len() as u64))
+            tracked.inspect(|bytes| service.metrics().etcd_sent_bytes.inc_by(bytes.len() as u64))
         };
 
         if self == Protocol::Gateway {
@@ -346,7 +346,7 @@ async fn read_body(call: &Call, mut body: Incoming, bytes_max: usize) -> Result<
         let mut buffer = RequestBuffer::new(call, bytes_max);
         while let Some(frame) = body.frame().await {
             let Ok(more) = frame.map_err(unreadable)?.into_data() else { continue };
-            call.context.service.metrics.etcd_received_bytes.inc_by(more.len() as u64);
+            call.context.service.metrics().etcd_received_bytes.inc_by(more.len() as u64);
             call.context.trace.received(more.len());
             buffer.append(&more)?;
         }

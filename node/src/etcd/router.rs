@@ -251,7 +251,7 @@ impl RouterBuilder {
     {
         // Anyone can call a public method, so its request must be small.
         let bytes_max =
-            if self.needs_permission { body_bytes_max(&self.service.limits) } else { SMALL_BYTES_MAX };
+            if self.needs_permission { body_bytes_max(self.service.limits()) } else { SMALL_BYTES_MAX };
         self.route(
             kind,
             grpc_type,
@@ -326,7 +326,7 @@ impl RouterBuilder {
         handler: Handler,
     ) -> RouterBuilder {
         let grpc_path = paths.split(' ').next().unwrap_or_default();
-        let series = Arc::new(self.service.metrics.register_etcd_method(grpc_type, grpc_path));
+        let series = Arc::new(self.service.metrics().register_etcd_method(grpc_type, grpc_path));
         let has_priority =
             grpc_path.rsplit_once('/').is_some_and(|(_, method)| PRIORITY_METHODS.contains(&method));
 
@@ -381,7 +381,7 @@ impl Route {
 
         let _entered = span.enter();
         let summary = call::summary(self.path, result.as_ref().err());
-        self.service.metrics.observe_etcd(self.kind, summary.status, trace.started.elapsed());
+        self.service.metrics().observe_etcd(self.kind, summary.status, trace.started.elapsed());
         let timing = self.service.finish_request(&trace, &summary);
 
         let mut response = match result {

@@ -91,7 +91,7 @@ fn check_is_unused(call: &Call, access: &Access, name: &str) -> Result<(), EtcdE
     }
 
     let service = &call.context.service;
-    let certificates = service.client_certificates.as_ref();
+    let certificates = service.client_certificates();
     let lists_other_principal = |role: &&String| {
         let certificate_may_have_name =
             certificates.is_some_and(|certificates| certificates.principal.is_none());

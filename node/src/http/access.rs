@@ -147,7 +147,7 @@ fn etag(context: &RequestContext, view: &View) -> Option<Etag> {
 /// Waits until no other change to a role is in progress on this node.
 async fn begin_role_change(context: &RequestContext) -> Result<MutexGuard<'_, ()>, Error> {
     context.authorize(Permission::Admin, ALL).await?;
-    Ok(context.service.role_change.lock().await)
+    Ok(context.service.begin_role_change().await)
 }
 
 /// Returns the store's committed state before an access control change, so that the audit log can describe
@@ -168,8 +168,8 @@ pub(super) async fn list_tokens(context: RequestContext, head: RequestHead) -> R
     let view = context.read(Consistency::Linearizable, Permission::Admin, ALL).await?.into_view();
 
     let status = context.status();
-    context.service.gossip.sample(&status);
-    let gossip = context.service.gossip.state();
+    context.service.gossip().sample(&status);
+    let gossip = context.service.gossip().state();
 
     let to_wire = |(id, token): (&String, &balsa_store::Token)| {
         let facts = gossip.known.tokens.get(id).copied().unwrap_or_default();

@@ -34,7 +34,7 @@ pub(super) async fn samples(context: RequestContext, head: RequestHead) -> Resul
         let invalid = || QueryError::Value { name: "after", value: after.to_owned(), expected };
         after.parse().map_err(|_| invalid())
     })?;
-    Ok(Json(context.service.recent.load().response(after, recent::now_ms())).into_response())
+    Ok(Json(context.service.recent().load().response(after, recent::now_ms())).into_response())
 }
 
 /// Handles `POST /v1/cluster/members`, which adds a member.

@@ -73,7 +73,7 @@ impl ConnectionHandler for HttpApi {
         let Some(handover) = Box::pin(self.serve_requests(&mut connection)).await else { return };
         let Connection { stream, state } = &mut connection;
         tokio::select! {
-            () = relay::send(stream, handover, self.service.connection_limits.idle_timeout) => {}
+            () = relay::send(stream, handover, self.service.connection_limits().idle_timeout) => {}
             _ = state.wait_for(|state| *state == ListenerState::Closing) => {}
         }
     }
@@ -104,7 +104,7 @@ impl HttpApi {
     /// been sent and `relay` takes over to stream its body.
     async fn serve_requests(&self, connection: &mut Connection) -> Option<Handover> {
         let Connection { stream, state } = connection;
-        let limits = &self.service.connection_limits;
+        let limits = self.service.connection_limits();
         let activity = Arc::new(Activity::new(stream.info()));
         let io = TokioIo::new(TrackedStream::new(stream, Arc::clone(&activity)));
         let handover = Mutex::new(None);

@@ -86,7 +86,7 @@ pub(super) async fn file(context: RequestContext, head: RequestHead) -> Result<R
         None => ICON, // the request is for /favicon.ico, which browsers fetch by themselves
     };
 
-    if !context.service.console.is_on {
+    if !context.service.console().is_on {
         return Err(HttpError::NoSuchRoute("the console is disabled; enable it with --console on"));
     }
     let file = FILES.iter().find(|file| file.name == name);
@@ -110,7 +110,7 @@ pub(super) async fn file(context: RequestContext, head: RequestHead) -> Result<R
 /// Redirects a browser to the console, and returns `None` for any other client.
 pub(super) fn redirect_browser(context: &RequestContext, head: &RequestHead) -> Option<Response> {
     let accept = head.headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    (context.service.console.is_on && accept.contains("text/html")).then(to_index)
+    (context.service.console().is_on && accept.contains("text/html")).then(to_index)
 }
 
 /// Redirects to the console's index. The location is relative, so that it works behind any path prefix.

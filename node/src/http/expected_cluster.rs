@@ -39,7 +39,7 @@ pub(super) fn take(mut request: Request) -> Request {
 /// Fails if the request is meant for another cluster. An empty ID, as from an unset variable, matches none.
 pub(super) fn check(service: &Service, request: &Parts) -> Result<(), HttpError> {
     let Some(Expected(expected)) = request.extensions.get() else { return Ok(()) };
-    let own = service.handle.status().cluster.map(|id| id.to_string());
+    let own = service.status().cluster.map(|id| id.to_string());
     if expected.iter().all(|id| Some(id) == own.as_ref()) {
         Ok(())
     } else {

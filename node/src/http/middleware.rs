@@ -59,7 +59,7 @@ pub(super) async fn observe(State(state): State<RouteState>, mut request: Reques
 
     let status = response.status().as_u16();
     let report = error.map(|error| error.report());
-    service.metrics.observe_http(route, method_label(&method), status, trace.started.elapsed());
+    service.metrics().observe_http(route, method_label(&method), status, trace.started.elapsed());
     let summary = RequestSummary {
         method: method.as_str(),
         route: route.label(),

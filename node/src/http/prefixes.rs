@@ -135,7 +135,7 @@ async fn editable_prefix(context: &RequestContext, head: &RequestHead) -> Result
     head.reject_conditions()?;
 
     context.read(Consistency::Linearizable, Permission::Admin, ALL).await?;
-    if context.service.declared_prefixes.load().prefixes.contains(&prefix) {
+    if context.service.declared_prefixes().prefixes.contains(&prefix) {
         let why = "this rule is declared in `security.prefixes`, and the leader would undo any change; edit that value instead";
         return Err(Error::PrefixRule(why.to_owned()).into());
     }

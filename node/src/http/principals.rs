@@ -36,9 +36,9 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<J
 
     let now_ms = context.status().cluster_time_ms;
     let admitted = Admitted {
-        has_cluster_key: context.service.tls.is_some(),
+        has_cluster_key: context.service.tls().is_some(),
         has_local_access: context.service.has_local_access(),
-        certificates: context.service.client_certificates.clone(),
+        certificates: context.service.client_certificates().cloned(),
     };
     Ok(Json(context.read_large(move || page_after(&view, &admitted, now_ms, &after)).await?))
 }

@@ -55,7 +55,7 @@ impl HttpApi {
             .service(self.router.clone());
 
         let request = request.map(Body::new);
-        let Ok(response) = if self.service.console.origins.allow(request.headers()) {
+        let Ok(response) = if self.service.console().origins.allow(request.headers()) {
             Box::pin(ServiceBuilder::new().layer(cors()).service(stack).oneshot(request)).await
         } else {
             stack.oneshot(request).await
@@ -73,7 +73,7 @@ impl HttpApi {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
 
-        let status = self.service.handle.status();
+        let status = self.service.status();
         let revision = self.service.revision();
         let cached = self.status_headers.load();
         if cached.matches(&status) {
@@ -235,7 +235,7 @@ mod tests {
     /// Sends a request, and returns the route under which the metrics counted it.
     async fn send(api: &HttpApi, method: &str, path: &str) -> (Route, Response) {
         let counts = || -> Vec<u64> {
-            let text = String::from_utf8(api.service.metrics.render().unwrap()).unwrap();
+            let text = String::from_utf8(api.service.metrics().render().unwrap()).unwrap();
             let series: Vec<_> =
                 text.lines().filter(|line| line.starts_with("balsa_http_requests_total")).collect();
             let count = |route: &Route| {

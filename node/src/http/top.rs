@@ -65,7 +65,7 @@ pub(super) async fn cluster(
 
 /// Fetches the traffic of the member `id`. The error is the reason that the response reports.
 async fn fetch(context: &RequestContext, id: String, address: &str) -> Result<Vec<Traffic>, String> {
-    let tls = context.service.tls.as_ref().map(ClientTls::peers);
+    let tls = context.service.tls().map(ClientTls::peers);
     let timeout = MEMBER_TIMEOUT.min(context.deadline() - context.trace.started);
     let response = http_call::call(tls, Method::GET, address, "/v1/top/local", Vec::new(), timeout).await;
     let (status, body) = response.map_err(|error| error.to_string())?;

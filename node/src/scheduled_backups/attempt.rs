@@ -84,7 +84,7 @@ impl Attempt<'_> {
 
     /// Discards the abandoned claims that are older than this attempt.
     fn discard_abandoned(&self, catalog: &Catalog) -> Result<(), Error> {
-        let status = self.service.handle.status();
+        let status = self.service.status();
         let is_member = |node| status.members.iter().any(|member| member.id.0 == node);
         let mut claims = self.schedule.abandoned(catalog, self.time_ms, is_member);
         claims.retain(|claim| claim.time_ms < self.time_ms);

@@ -98,7 +98,7 @@ impl Reporter {
         self.update_metrics();
 
         let report = BackupReport { status: self.status.clone(), configured_ms: self.state.configured_ms };
-        self.service.scheduled_backups.store(Some(Arc::new(report)));
+        self.service.set_backup_report(report);
     }
 
     /// Writes the state to disk if it has changed. After a failure, the next poll tries again.
@@ -125,7 +125,7 @@ impl Reporter {
     }
 
     fn update_metrics(&self) {
-        let metrics = &self.service.metrics;
+        let metrics = self.service.metrics();
         let newest = self.status.newest.as_ref();
         let gauge = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         metrics.backup_interval_seconds.set(gauge(self.status.interval_ms.div_ceil(1_000)));

@@ -50,8 +50,7 @@ pub(super) async fn serve_control_requests(
             continue;
         };
 
-        let action =
-            membership::respond_to_former_member(&dir, &own, &service.handle.status(), &inbound, &request);
+        let action = membership::respond_to_former_member(&dir, &own, &service.status(), &inbound, &request);
         let response = match action {
             Some(action) => {
                 if let Some(diverged) = action.diverged {

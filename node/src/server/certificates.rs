@@ -41,10 +41,10 @@ pub(super) fn provide(
                 }),
                 authorities: authorities.valid.clone(),
             });
-            *service.gossip.certificates.lock() = end_dates(own.valid.as_ref(), authorities.valid.as_ref());
+            *service.gossip().certificates.lock() = end_dates(own.valid.as_ref(), authorities.valid.as_ref());
         }
 
-        let metrics = &service.metrics;
+        let metrics = service.metrics();
 
         // A certificate can expire while its file stays the same, so it is checked at every reload.
         let ends = own.valid.as_ref().and_then(|own| own.ends.duration_since(SystemTime::UNIX_EPOCH).ok());

@@ -119,7 +119,7 @@ impl Keeper {
             Some(text) => text.parse().map_err(SyncError::Invalid)?,
             None => self.setting.clone(),
         };
-        self.service.declared_roles.store(Arc::new(declared.0.keys().cloned().collect()));
+        self.service.set_declared_roles(declared.0.keys().cloned().collect());
         if !may_write {
             return Ok(());
         }

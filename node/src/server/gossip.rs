@@ -36,10 +36,10 @@ struct Message {
 /// Accepts a control request if it is another member's gossip, and returns the response.
 pub(super) fn receive(service: &Service, request: &[u8]) -> Option<Bytes> {
     let Message { cluster, node, gossip } = serde_json::from_slice(request).ok()?;
-    let status = service.handle.status();
+    let status = service.status();
     let is_member = status.cluster?.0 == cluster && status.members.iter().any(|member| member.id.0 == node);
     is_member.then(|| {
-        service.gossip.hear(gossip);
+        service.gossip().hear(gossip);
         Bytes::from_static(ACKNOWLEDGEMENT)
     })
 }
@@ -66,7 +66,7 @@ impl Task {
     ) -> Task {
         match load(&dir) {
             Ok(Some(saved)) if saved.cluster == cluster => {
-                service.gossip.state().known.merge(saved.gossip);
+                service.gossip().state().known.merge(saved.gossip);
             }
             Ok(_) => {}
             Err(error) => {
@@ -81,11 +81,11 @@ impl Task {
         let mut last_round = Instant::now();
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
-            let status = self.service.handle.status();
+            let status = self.service.status();
             is_new_cluster = is_new_cluster && !self.service.observe_initial_level(&status);
             self.service.review_credentials(&status);
 
-            if self.service.gossip.state().has_major_news || last_round.elapsed() >= SEND_INTERVAL {
+            if self.service.gossip().state().has_major_news || last_round.elapsed() >= SEND_INTERVAL {
                 self.save().await;
                 self.send(&status).await;
                 last_round = Instant::now();
@@ -95,7 +95,7 @@ impl Task {
 
     async fn save(&self) {
         let gossip = {
-            let mut state = self.service.gossip.state();
+            let mut state = self.service.gossip().state();
             if !std::mem::take(&mut state.is_unsaved) {
                 return;
             }
@@ -108,7 +108,7 @@ impl Task {
         // Status reports a full or failing disk.
         if let Ok(Err(error)) = saving.await {
             tracing::debug!(%error, "cannot write {FILE}");
-            self.service.gossip.state().is_unsaved = true;
+            self.service.gossip().state().is_unsaved = true;
         }
     }
 
@@ -125,7 +125,7 @@ impl Task {
 
         let mut deliveries = JoinSet::new();
         {
-            let mut state = self.service.gossip.state();
+            let mut state = self.service.gossip().state();
             let news = std::mem::take(&mut state.news);
             state.has_major_news = false;
 

@@ -352,7 +352,7 @@ impl Startup<'_> {
         }
 
         if config.topology_host.is_some() || config.topology_zone.is_some() {
-            let locations = listeners.service.locations.clone();
+            let locations = listeners.service.locations().clone();
             tasks.spawn(locations.export(listeners.handle.clone(), listeners.metrics.clone()));
         }
 

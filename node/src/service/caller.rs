@@ -106,7 +106,7 @@ impl Principal {
 impl Service {
     /// Returns whether the store may not have the cluster's initial roles yet. Only built-in administrators
     /// are admitted then.
-    pub(crate) fn lacks_initial_roles(&self, view: &View) -> bool {
+    pub(super) fn lacks_initial_roles(&self, view: &View) -> bool {
         view.applied_index() < FIRST_ENTRIES && self.tls.as_ref().is_some_and(|tls| tls.peers().is_closed())
     }
 }

@@ -5,8 +5,8 @@ use super::context::RequestContext;
 use super::state::Service;
 use crate::gossip::{Facts, LevelRaise, Moment};
 use balsa_engine::status::Status;
+use balsa_store::FIRST_LEVEL;
 use balsa_store::command::Operation;
-use balsa_store::{FIRST_LEVEL, View};
 use balsa_wire::cluster::FeatureLevelOrigin;
 use balsa_wire::verdict::Finding;
 

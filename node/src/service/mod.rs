@@ -17,6 +17,7 @@
 //! detects a lasting loss of the leader. `end_dates` announces expiring credentials, and `level_origin` explains
 //! the feature level. Every failure is an `Error`.
 
+mod accessors;
 mod auth;
 mod authorized_view;
 mod backup;

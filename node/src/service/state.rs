@@ -26,7 +26,7 @@ use crate::topology::Locations;
 use crate::watch::Hub;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use balsa_engine::limit::Limit;
-use balsa_engine::status::BackupTimes;
+use balsa_engine::status::{BackupTimes, Status};
 use balsa_store::{Reader, View};
 use balsa_tls::ClientTls;
 use balsa_wire::backup_status::{BackupStatus, NewestBackup};
@@ -37,7 +37,7 @@ use hyper::header::{HeaderMap, HeaderValue};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 
 /// How long a request waits for this node to learn that all members have the cluster key, as after a restore.
 const KEY_CONFIRMATION_TIME: Duration = Duration::from_secs(2);
@@ -149,28 +149,28 @@ pub struct ServiceParts {
 
 /// The state that all requests share, whichever API they use.
 pub struct Service {
-    pub(crate) handle: Handle,
+    pub(super) handle: Handle,
     pub(super) hub: Hub,
     reader: Arc<ArcSwap<Reader>>,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) limits: Limits,
-    pub(crate) connection_limits: ConnectionLimits,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) limits: Limits,
+    pub(super) connection_limits: ConnectionLimits,
     pub(super) alive: Probe<bool>,
     pub(super) applied_age: AppliedAge,
-    pub(crate) tls: Option<ClientTls>,
+    pub(super) tls: Option<ClientTls>,
     pub(super) local_access: Option<LocalAccess>,
     plain_tokens: bool,
     pub(super) passwords: Passwords,
-    pub(crate) client_certificates: Option<ClientCertificates>,
+    pub(super) client_certificates: Option<ClientCertificates>,
     pub(super) service_accounts: Option<Arc<ServiceAccounts>>,
-    pub(crate) declared_roles: ArcSwap<Vec<String>>,
+    declared_roles: ArcSwap<Vec<String>>,
     /// The prefix rules that the StatefulSet declares.
-    pub(crate) declared_prefixes: ArcSwap<super::DeclaredRules>,
-    pub(crate) locations: Locations,
-    pub(crate) recent: Recent,
-    pub(crate) place: Place,
-    pub(crate) cluster_name: Option<String>,
-    pub(crate) console: Console,
+    pub(super) declared_prefixes: ArcSwap<super::DeclaredRules>,
+    pub(super) locations: Locations,
+    pub(super) recent: Recent,
+    pub(super) place: Place,
+    pub(super) cluster_name: Option<String>,
+    pub(super) console: Console,
     pub(super) started: Instant,
     /// The number of client connections on all ports.
     pub(super) connections: Budget,
@@ -178,14 +178,14 @@ pub struct Service {
     pub(super) limiters: Limiters,
     /// The highest revision that this node has returned for a write of the etcd API. A follower may not have
     /// applied it yet.
-    pub(crate) acknowledged_revision: AtomicU64,
+    acknowledged_revision: AtomicU64,
     /// Held during a change to a role, so that this node can check the change's precondition if the store
     /// cannot.
-    pub(crate) role_change: Mutex<()>,
+    role_change: Mutex<()>,
     pub(super) renewals: Arc<super::renewals::Renewals>,
     /// The state of scheduled backups, if they are enabled.
-    pub(crate) scheduled_backups: ArcSwapOption<BackupReport>,
-    pub(crate) gossip: Gossip,
+    pub(super) scheduled_backups: ArcSwapOption<BackupReport>,
+    pub(super) gossip: Gossip,
     pub(super) leader: LeaderMonitor,
     audit: AuditLog,
     slow_log: SlowLog,
@@ -236,7 +236,13 @@ impl Service {
         })
     }
 
-    /// Returns the store's latest published state.
+    /// Returns the engine's latest status.
+    pub(crate) fn status(&self) -> Arc<Status> {
+        self.handle.status()
+    }
+
+    /// Returns the store's latest published state, without a check. Handlers get an
+    /// [`AuthorizedView`](super::AuthorizedView) instead.
     pub(super) fn view(&self) -> View {
         self.reader.load().view()
     }
@@ -249,6 +255,16 @@ impl Service {
     /// Returns the feature level that this node has applied.
     pub(crate) fn feature_level(&self) -> u32 {
         self.view().position().level()
+    }
+
+    /// Returns the highest revision that this node has returned for a write of the etcd API.
+    pub(crate) fn acknowledged_revision(&self) -> u64 {
+        self.acknowledged_revision.load(Ordering::Relaxed)
+    }
+
+    /// Records the revision that this node returns for a write of the etcd API.
+    pub(crate) fn acknowledge(&self, revision: u64) {
+        self.acknowledged_revision.fetch_max(revision, Ordering::Relaxed);
     }
 
     /// Returns whether the store is damaged, in which case this node serves no reads.
@@ -298,6 +314,17 @@ impl Service {
         let tls = self.tls.as_ref().ok_or(Error::ClusterKeyRequired)?;
         let confirmed = tokio::time::timeout(KEY_CONFIRMATION_TIME, tls.peers().closed());
         confirmed.await.map_err(|_| Error::ClusterKeyRequired)
+    }
+
+    /// Waits until no other change to a role is in progress on this node, and excludes others until the guard
+    /// is dropped.
+    pub(crate) async fn begin_role_change(&self) -> MutexGuard<'_, ()> {
+        self.role_change.lock().await
+    }
+
+    /// Replaces the names of the declared roles.
+    pub(crate) fn set_declared_roles(&self, names: Vec<String>) {
+        self.declared_roles.store(Arc::new(names));
     }
 
     /// Checks that a role may be changed. The leader would revert a change to a role that the settings

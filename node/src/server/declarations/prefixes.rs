@@ -5,7 +5,6 @@ use super::rule_plan::{Declaration, RulePlan};
 use super::{INTERVAL, Keeper, SyncError};
 use crate::service::{DeclaredRules, RuleSet};
 use balsa_store::View;
-use std::sync::Arc;
 use std::time::Instant;
 
 impl Keeper {
@@ -18,7 +17,7 @@ impl Keeper {
         leads: bool,
     ) -> Result<(), SyncError> {
         let Some(annotation) = annotation else {
-            self.service.declared_prefixes.store(Arc::default());
+            self.service.set_declared_prefixes(DeclaredRules::default());
             return Ok(());
         };
         let declaration = balsa_wire::prefixes::parse_each(annotation).map_err(|why| {
@@ -75,8 +74,8 @@ impl Keeper {
 
     /// Updates the state that the API and status read. This task is its only writer.
     fn publish(&self, update: impl FnOnce(&mut DeclaredRules)) {
-        let mut state = DeclaredRules::clone(&self.service.declared_prefixes.load());
+        let mut state = DeclaredRules::clone(&self.service.declared_prefixes());
         update(&mut state);
-        self.service.declared_prefixes.store(Arc::new(state));
+        self.service.set_declared_prefixes(state);
     }
 }

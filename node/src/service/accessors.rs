@@ -1,0 +1,74 @@
+//! Access to the service's settings, and to the reports that the server's background tasks publish.
+
+use super::auth::credentials::ClientCertificates;
+use super::declared_rules::DeclaredRules;
+use super::limits::settings::{ConnectionLimits, Limits};
+use super::state::{BackupReport, Console, Service};
+use crate::gossip::Gossip;
+use crate::metrics::Metrics;
+use crate::recent::Recent;
+use crate::topology::Locations;
+use balsa_tls::ClientTls;
+use std::sync::Arc;
+
+impl Service {
+    /// Returns the limits on requests.
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    /// Returns the limits on connections.
+    pub(crate) fn connection_limits(&self) -> &ConnectionLimits {
+        &self.connection_limits
+    }
+
+    /// Returns the TLS configuration for clients, if this node has a cluster key.
+    pub(crate) fn tls(&self) -> Option<&ClientTls> {
+        self.tls.as_ref()
+    }
+
+    /// Returns the settings for client certificates, if the etcd API accepts them.
+    pub(crate) fn client_certificates(&self) -> Option<&ClientCertificates> {
+        self.client_certificates.as_ref()
+    }
+
+    /// Returns the settings of the web console.
+    pub(crate) fn console(&self) -> &Console {
+        &self.console
+    }
+
+    /// Returns the members' hosts and zones.
+    pub(crate) fn locations(&self) -> &Locations {
+        &self.locations
+    }
+
+    /// Returns the node's metrics.
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+
+    /// Returns the metric samples of the last few minutes.
+    pub(crate) fn recent(&self) -> &Recent {
+        &self.recent
+    }
+
+    /// Returns the facts that the members exchange outside the log.
+    pub(crate) fn gossip(&self) -> &Gossip {
+        &self.gossip
+    }
+
+    /// Returns the state of the declared prefix rules.
+    pub(crate) fn declared_prefixes(&self) -> Arc<DeclaredRules> {
+        self.declared_prefixes.load_full()
+    }
+
+    /// Replaces the state of the declared prefix rules.
+    pub(crate) fn set_declared_prefixes(&self, rules: DeclaredRules) {
+        self.declared_prefixes.store(Arc::new(rules));
+    }
+
+    /// Replaces the state of scheduled backups.
+    pub(crate) fn set_backup_report(&self, report: BackupReport) {
+        self.scheduled_backups.store(Some(Arc::new(report)));
+    }
+}
