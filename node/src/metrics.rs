@@ -9,8 +9,8 @@
 use crate::expiry::Kind;
 use crate::routes::Route;
 use balsa_backup::ErrorKind;
-use balsa_engine::apply_stage::DIGEST_INTERVALS;
 use balsa_engine::limit::Limit;
+use balsa_engine::stages::apply_stage::DIGEST_INTERVALS;
 use balsa_peer::HandshakeRejection;
 use etcd_methods::EtcdMethods;
 use prometheus::core::{Collector, Metric as _};

@@ -7,7 +7,7 @@ use crate::service::{ConnectionLimits, Console, Limits};
 use crate::shell::StreamSettings;
 use crate::watch::HubConfig;
 use balsa_engine::EngineConfig;
-use balsa_engine::boot::BootConfig;
+use balsa_engine::stages::boot::BootConfig;
 use balsa_log::LogConfig;
 use balsa_peer::{Location, PeerConfig};
 use balsa_store::access::ANONYMOUS;

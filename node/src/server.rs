@@ -39,8 +39,8 @@ use crate::membership::{self, ControlCall, Member, MembershipSettings, WaitReaso
 use crate::repair::BootstrapRestore;
 use crate::shell::{self, Arrival, Departure};
 use balsa_engine::Event;
-use balsa_engine::boot::BootError;
 use balsa_engine::request::Unavailable;
+use balsa_engine::stages::boot::BootError;
 use balsa_engine::status::Status;
 use balsa_log::{DiskDir, RealDisk};
 use balsa_peer::PeerHub;

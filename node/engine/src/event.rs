@@ -213,7 +213,7 @@ pub enum Effect<T: Tickets> {
     WriteMark(Mark),
     /// Flush all applied state, unless a flush is already running.
     Flush,
-    /// Run [`ApplyJob::ReleaseMemory`](crate::apply_jobs::ApplyJob::ReleaseMemory), and return unused memory
+    /// Run [`ApplyJob::ReleaseMemory`](crate::stages::apply_jobs::ApplyJob::ReleaseMemory), and return unused memory
     /// to the system.
     ReleaseMemory,
     /// Try to repair the damaged store from this node's own files, and report a success with

@@ -3,8 +3,8 @@
 //! The [`Engine`] owns the Raft core, the pending writes and reads, the member directory and the cluster
 //! clock. It does no I/O and reads no clock. A driver, either the shell (`node/src/shell`) or the simulator,
 //! feeds it events and executes its effects, so production and simulation run the same code. Disk work
-//! happens in three stages that are just as deterministic: [`log_stage`] persists entries, [`apply_stage`]
-//! applies them (scheduled by [`apply_jobs`]), and [`flush_stage`] writes applied state to disk in the
+//! happens in three stages that are just as deterministic: [`log_stage`](stages::log_stage) persists entries, [`apply_stage`](stages::apply_stage)
+//! applies them (scheduled by [`apply_jobs`](stages::apply_jobs)), and [`flush_stage`](stages::flush_stage) writes applied state to disk in the
 //! background.
 //!
 //! A write arrives as [`Event::Write`] and is proposed. [`Effect::Log`] and [`Effect::Send`] persist and
@@ -43,16 +43,10 @@ mod config;
 // The event loop, which begins in this file.
 mod peer_events;
 
-mod connections;
-
 mod ready;
-
-mod persist_queue;
 
 // The write path and the read path.
 mod writes;
-
-mod write_window;
 
 mod to_leader;
 
@@ -61,26 +55,12 @@ mod reads;
 mod freshness;
 
 // The stages that do the disk work, and their recovery at startup.
-pub mod log_stage;
-
-pub mod apply_stage;
-
-pub mod apply_jobs;
-
-pub mod flush_stage;
-
-pub mod boot;
+pub mod stages;
 
 // Members: their addresses and health, and membership changes.
 pub mod directory;
 
 mod membership;
-
-mod members;
-
-mod addresses;
-
-mod address_filter;
 
 pub mod health;
 
@@ -91,20 +71,11 @@ pub mod safety;
 mod removal;
 
 // Log compaction and snapshots.
-mod retention;
-
 mod log_release;
 
-mod archive;
-
 mod snapshots;
-mod space_report;
 
 pub mod snapshot_frame;
-
-pub mod snapshot_send;
-
-pub mod snapshot_receive;
 
 // The leader's own proposals: expiry, feature levels and disk space.
 pub mod clock;
@@ -125,8 +96,6 @@ mod integrity;
 // The life of the process.
 mod status_builder;
 
-mod leader_history;
-
 mod idle;
 
 mod shutdown;
@@ -137,11 +106,8 @@ mod tests;
 pub use config::{EngineConfig, StartKind};
 pub use event::{Committed, Effect, Event, LogJob, OfferDecision, Origin, Tickets};
 
-use crate::addresses::AddressBook;
 use crate::admin::AdminRequests;
-use crate::archive::Archived;
 use crate::clock::ClusterClock;
-use crate::connections::Connections;
 use crate::directory::Directory;
 use crate::evidence::Mark;
 use crate::expiry::Expiry;
@@ -149,14 +115,17 @@ use crate::freshness::Freshness;
 use crate::health::Health;
 use crate::idle::Load;
 use crate::integrity::Integrity;
-use crate::leader_history::LeaderHistory;
 use crate::levels::Levels;
-use crate::members::Members;
-use crate::persist_queue::PersistQueue;
+use crate::log_release::archive::Archived;
+use crate::log_release::retention::Retention;
+use crate::membership::addresses::AddressBook;
+use crate::membership::members::Members;
+use crate::peer_events::connections::Connections;
 use crate::reads::Reads;
+use crate::ready::leader_history::LeaderHistory;
+use crate::ready::persist_queue::PersistQueue;
 use crate::removal::Removal;
 use crate::repair::Repair;
-use crate::retention::Retention;
 use crate::shutdown::Shutdown;
 use crate::snapshots::OutgoingSnapshots;
 use crate::storage::{Disks, Storage};

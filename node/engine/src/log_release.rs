@@ -1,15 +1,18 @@
 //! Log compaction: releases the entries that the store has flushed, and archives those that a snapshot's
 //! receiver still needs.
 //!
-//! [`Retention`](crate::retention::Retention) decides how much of the log this node no longer needs itself.
+//! [`Retention`](crate::log_release::retention::Retention) decides how much of the log this node no longer needs itself.
 //! The leader also [keeps entries for its live peers](crate::snapshots), in memory or in the
-//! [archive](crate::archive).
+//! [archive](crate::log_release::archive).
 //!
 //! Every sync takes a whole disk block, however small its entries are, so all limits count the log's files too.
 
-use crate::archive::ArchiveFile;
+pub(crate) mod archive;
+pub(crate) mod retention;
+
 use crate::event::{ArchiveJob, ArchiveRead, Effect, LogJob, Tickets};
-use crate::retention::LogState;
+use crate::log_release::archive::ArchiveFile;
+use crate::log_release::retention::LogState;
 use crate::storage::Disks;
 use crate::{Engine, log_start};
 use balsa_log::SEGMENTS_MIN;

@@ -4,6 +4,10 @@
 //! A membership takes effect as soon as it is appended (Raft thesis 4.1), and can be rolled back until it
 //! commits. The steps that cannot be undone, such as a [removal](crate::removal), wait for the commit.
 
+pub(crate) mod address_filter;
+pub(crate) mod addresses;
+pub(crate) mod members;
+
 use crate::Engine;
 use crate::directory::Directory;
 use crate::event::{Effect, Tickets};

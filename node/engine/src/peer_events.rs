@@ -1,5 +1,7 @@
 //! The handling of events from the peer transport: messages, and streams that open or close.
 
+pub(crate) mod connections;
+
 use crate::Engine;
 use crate::event::Tickets;
 use crate::message::PeerMessage;

@@ -1,6 +1,9 @@
 //! The handling of the Raft core's output, a [`Ready`]: turns it into effects, and tells the engine's parts
 //! about new entries and a new role.
 
+pub(crate) mod leader_history;
+pub(crate) mod persist_queue;
+
 use crate::event::{ArchiveJob, Committed, Effect, LogJob, Tickets};
 use crate::message::PeerMessage;
 use crate::{Engine, log_start};

@@ -5,7 +5,7 @@
 //! would need another snapshot, possibly forever. The leader therefore retains the entries that live peers
 //! need ([`Engine::log_release_limit`]), up to [`Engine::log_hold_bytes`]. Beyond that limit it
 //! releases them anyway, to bound memory. While a peer catches up from a snapshot, it moves them to the
-//! [archive](crate::archive), and throttles writes only if that is full
+//! [archive](crate::log_release::archive), and throttles writes only if that is full
 //! ([`Engine::is_throttled_for_snapshots`]).
 
 mod outgoing;

@@ -5,10 +5,11 @@
 //!                                       ├─▶ the leader's handle_forward ─▶ window ┘
 //!                                       └─▶ wait for a leader
 //! ```
-//! [`Writes`] holds each write until it has an outcome, and the [window](crate::write_window) bounds the
+//! [`Writes`] holds each write until it has an outcome, and the [window](crate::writes::write_window) bounds the
 //! queues to the quorum.
 
 mod pending;
+mod write_window;
 
 pub(crate) use pending::{PendingWrite, Writes};
 

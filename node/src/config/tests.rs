@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::membership::Member;
-use balsa_engine::boot::BootConfig;
+use balsa_engine::stages::boot::BootConfig;
 use balsa_engine::status::ClusterId;
 use balsa_raft::NodeId;
 use balsa_wire::environment;

@@ -1,7 +1,7 @@
 //! Marker files and temporary files of an unfinished [repair](crate::repair).
 
 use super::{random_id, temporary};
-use balsa_engine::boot;
+use balsa_engine::stages::boot;
 use balsa_log::{Disk, DiskDir, Log, RealDisk, durable_file};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

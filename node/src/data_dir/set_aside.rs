@@ -16,9 +16,9 @@
 
 use super::identity::{self, Identity, IdentityError};
 use super::last_flush;
-use balsa_engine::apply_stage::INSTALLATION_RECORDS;
-use balsa_engine::boot;
 use balsa_engine::evidence::{CommitHistory, MARK_FILE, MarkFile};
+use balsa_engine::stages::apply_stage::INSTALLATION_RECORDS;
+use balsa_engine::stages::boot;
 use balsa_engine::status::ClusterId;
 use balsa_log::{DiskDir, LogIdentity};
 use balsa_raft::NodeId;

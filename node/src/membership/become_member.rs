@@ -10,7 +10,7 @@ use super::member::{Member, MemberError, MembershipSettings, member_of};
 use crate::data_dir::identity::{self, Identity, random_id};
 use crate::data_dir::repair_work;
 use crate::data_dir::set_aside::set_aside;
-use balsa_engine::boot::{self, BootError};
+use balsa_engine::stages::boot::{self, BootError};
 use balsa_log::{DiskDir, Log};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};

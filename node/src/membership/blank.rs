@@ -6,7 +6,7 @@ use super::control::{Callers, RunningCluster, find_member};
 use super::member::{MemberError, MembershipSettings};
 use crate::data_dir::addresses::Addresses;
 use crate::data_dir::identity::{self, Identity, IdentityError};
-use balsa_engine::boot;
+use balsa_engine::stages::boot;
 use balsa_log::{DiskDir, LogIdentity};
 use balsa_raft::ready::SnapshotMeta;
 

@@ -5,7 +5,7 @@ use super::bootstrap::RestoreIntent;
 use crate::data_dir::identity::{Identity, IdentityError};
 use crate::kubernetes::Api;
 use balsa_backup::Ancestry;
-use balsa_engine::boot::{self, BootError};
+use balsa_engine::stages::boot::{self, BootError};
 use balsa_engine::status::ClusterId;
 use balsa_log::LogConfig;
 use balsa_raft::{Index, NodeId, Term};

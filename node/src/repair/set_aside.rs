@@ -9,7 +9,7 @@ use super::RepairError;
 use crate::data_dir::identity::{self, Identity};
 use crate::data_dir::repair_work::{RECOVERY, unfinished_command};
 use crate::data_dir::{DataDirLock, random_id, set_aside as removal};
-use balsa_engine::boot;
+use balsa_engine::stages::boot;
 use balsa_log::{DiskDir, RealDisk};
 use balsa_raft::NodeId;
 use std::path::{Path, PathBuf};

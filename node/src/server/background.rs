@@ -6,9 +6,10 @@ use crate::membership::{self, ControlCall, JoinProgress, Member, MembershipSetti
 use crate::metrics::Metrics;
 use crate::service::Service;
 use crate::shell::{self, Arrival, Handle};
+use balsa_engine::Event;
 use balsa_engine::request::AdminRequest;
+use balsa_engine::stages::boot;
 use balsa_engine::storage::Space;
-use balsa_engine::{Event, boot};
 use balsa_log::DiskDir;
 use balsa_peer::{Inbound, PeerHub};
 use balsa_store::directory_bytes;

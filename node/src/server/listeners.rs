@@ -17,7 +17,7 @@ use crate::topology::Locations;
 use crate::watch::Hub;
 use crate::{etcd, http};
 use arc_swap::ArcSwap;
-use balsa_engine::boot::BootError;
+use balsa_engine::stages::boot::BootError;
 use balsa_engine::status::{Phase, Status};
 use balsa_peer::{Inbound, LocalIdentity, serve_peers};
 use balsa_store::{MemoryRows, Reader, Store, StoreConfig};

@@ -3,7 +3,7 @@
 //! The store has a single writer, which is reached in two ways. On the fast path ([`ApplyLane::try_apply`]),
 //! the engine thread applies entries that need only memory, such as puts without a request ID. All other work
 //! may read the disk, so it is queued for the apply thread. Entries stay in order because the fast path is
-//! used only while that thread has no pending jobs. [`apply_jobs`](balsa_engine::apply_jobs) defines the jobs
+//! used only while that thread has no pending jobs. [`apply_jobs`](balsa_engine::stages::apply_jobs) defines the jobs
 //! and their scheduling.
 
 #[cfg(test)]
@@ -17,9 +17,9 @@ use super::queue::{Queue, QueueReceiver};
 use super::signal::Signal;
 use super::snapshot_streams::Streams;
 use crate::metrics::{Metrics, SnapshotEvent};
-use balsa_engine::apply_jobs::{ApplyJob, ApplyQueue, Outcome, Published, StoreWriter};
 use balsa_engine::message::PeerMessage;
 use balsa_engine::snapshot_frame::SnapshotFrame;
+use balsa_engine::stages::apply_jobs::{ApplyJob, ApplyQueue, Outcome, Published, StoreWriter};
 use balsa_engine::{Committed, Event};
 use balsa_peer::PeerHub;
 use balsa_raft::NodeId;

@@ -1,7 +1,7 @@
 //! Backup requests that are waiting for a store flush.
 //!
 //! A backup starts once everything that was applied at the time of its request is durable
-//! ([`ApplyJob::FlushAll`](balsa_engine::apply_jobs::ApplyJob::FlushAll)). That flush runs on the flush
+//! ([`ApplyJob::FlushAll`](balsa_engine::stages::apply_jobs::ApplyJob::FlushAll)). That flush runs on the flush
 //! thread like any other, so waiting backups never block the applying of entries.
 
 use balsa_store::{SnapshotSource, Store};

@@ -4,8 +4,8 @@
 use super::apply_thread::{Flushed, Work};
 use super::queue::Queue;
 use crate::metrics::Metrics;
-use balsa_engine::apply_jobs::ApplyJob;
-use balsa_engine::flush_stage::{FLUSH_RETRY_MS, FlushStage};
+use balsa_engine::stages::apply_jobs::ApplyJob;
+use balsa_engine::stages::flush_stage::{FLUSH_RETRY_MS, FlushStage};
 use balsa_store::FlushJob;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
@@ -56,7 +56,7 @@ pub(super) fn run(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use balsa_engine::flush_stage::StoreFullFlag;
+    use balsa_engine::stages::flush_stage::StoreFullFlag;
     use balsa_store::command::{self, Command, Operation, Put};
     use balsa_store::{MemoryRows, Store, StoreConfig};
     use std::sync::Arc;

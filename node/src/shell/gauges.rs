@@ -1,8 +1,8 @@
 //! Copies the state of the engine, the store and the peer transport to the metrics.
 
 use crate::metrics::{Metrics, RoleLabel, raise};
-use balsa_engine::apply_stage::DIGEST_INTERVALS;
 use balsa_engine::evidence::Digests;
+use balsa_engine::stages::apply_stage::DIGEST_INTERVALS;
 use balsa_engine::status::{MemberStatus, Role, Status};
 use balsa_peer::{InboundStats, LaneStats, PeerStats};
 use balsa_store::{Position, Stats};

@@ -19,7 +19,7 @@ use super::gauges::gauge;
 use super::queue::{Queue, QueueReceiver};
 use super::{Fatal, spawn};
 use crate::metrics::Metrics;
-use balsa_engine::log_stage::{LogStage, Progress};
+use balsa_engine::stages::log_stage::{LogStage, Progress};
 use balsa_engine::{Event, LogJob};
 use balsa_log::NextSegment;
 use balsa_raft::ready::PersistToken;

@@ -10,7 +10,7 @@ use crate::metrics::{Metrics, SnapshotEvent};
 use crate::pace::Pace;
 use balsa_engine::Event;
 use balsa_engine::snapshot_frame::{Response, SnapshotFrame};
-use balsa_engine::snapshot_send::{OutgoingSnapshot, SendOutcome};
+use balsa_engine::stages::snapshot_send::{OutgoingSnapshot, SendOutcome};
 use balsa_peer::PeerHub;
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Index, NodeId, Term};

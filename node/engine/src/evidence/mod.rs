@@ -7,13 +7,14 @@ mod digests;
 mod history;
 mod mark;
 mod notice;
+pub(crate) mod space_report;
 
 pub use digests::Digests;
 pub use history::CommitHistory;
 pub use mark::{MARK_FILE, Mark, MarkFile};
 pub use notice::{DivergedData, Notice, NoticeKind};
 
-use crate::space_report::SpaceReport;
+use crate::evidence::space_report::SpaceReport;
 use balsa_raft::{EntryId, Index, Term};
 
 /// A node's periodic report of its log and store to one peer.

@@ -2,7 +2,7 @@
 //! reached the state that it describes. An earlier mark would turn an ordinary crash into evidence of a loss.
 
 use crate::evidence::Mark;
-use crate::persist_queue::PersistQueue;
+use crate::ready::persist_queue::PersistQueue;
 use balsa_raft::{Index, PersistToken};
 
 /// The shortest interval between two marks, in ms.

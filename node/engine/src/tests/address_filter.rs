@@ -1,7 +1,7 @@
 //! The addresses that a copied, moved or new node dials.
 
 use super::*;
-use crate::address_filter::AddressFilter;
+use crate::membership::address_filter::AddressFilter;
 
 /// Returns a directory whose first member is the node under test.
 fn directory(addresses: &[&str]) -> Directory {

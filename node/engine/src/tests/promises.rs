@@ -3,9 +3,9 @@
 
 use super::membership::Node;
 use super::*;
-use crate::apply_stage::{ApplyStage, newest_installed};
 use crate::event::Origin;
-use crate::log_stage::LogStage;
+use crate::stages::apply_stage::{ApplyStage, newest_installed};
+use crate::stages::log_stage::LogStage;
 use balsa_log::files::sim::{Fault, OpKind};
 use balsa_log::{DiskDir, Log, LogConfig, LogIdentity, SimDisk};
 use balsa_raft::ready::PersistToken;

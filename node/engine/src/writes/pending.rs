@@ -1,4 +1,4 @@
-//! The pending writes: each is waiting for a leader or the [window](crate::write_window), proposed by this
+//! The pending writes: each is waiting for a leader or the [window](crate::writes::write_window), proposed by this
 //! node, or forwarded to the leader.
 //!
 //! A write is in exactly one of those states, and gets exactly one response. If it fails, its state
@@ -12,7 +12,7 @@ use crate::limit::Limit;
 use crate::message::{ForwardResult, PeerMessage};
 use crate::request::{Unavailable, WriteError, response_to_retry};
 use crate::to_leader::{EntryOutcome, ForwardedRequests, PendingEntries};
-use crate::write_window::{Backlog, FlightId, Window};
+use crate::writes::write_window::{Backlog, FlightId, Window};
 use balsa_raft::{Entry, Index, NodeId, Term};
 use balsa_store::command::{self, Priority};
 use bytes::Bytes;

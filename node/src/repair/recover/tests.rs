@@ -4,8 +4,8 @@ use super::*;
 use crate::config::Settings;
 use crate::data_dir::identity::Identity;
 use crate::data_dir::repair_work::unfinished_command;
-use balsa_engine::apply_stage::ApplyStage;
 use balsa_engine::directory;
+use balsa_engine::stages::apply_stage::ApplyStage;
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Entry, HardState, Raft};
 use balsa_store::command::{

@@ -4,7 +4,7 @@ use super::*;
 use crate::config::Settings;
 use crate::membership::Member;
 use crate::repair::restore;
-use balsa_engine::boot;
+use balsa_engine::stages::boot;
 use balsa_store::command::{AddToken, Command, Operation, Put, encode, stamp};
 use balsa_store::{DiskRows, MemoryRows, REVISION_JUMP_MIN, Store, StoreConfig};
 use balsa_wire::backup::Writer;

@@ -3,8 +3,8 @@
 
 use super::super::snapshot_streams::{StreamContext, StreamSettings};
 use super::*;
-use balsa_engine::apply_stage::ApplyStage;
 use balsa_engine::snapshot_frame::Offer;
+use balsa_engine::stages::apply_stage::ApplyStage;
 use balsa_log::{DiskDir, SimDisk};
 use balsa_peer::{Inbound, Inbox, InvalidFrame, LocalIdentity, PeerConfig};
 use balsa_raft::ready::SnapshotMeta;

@@ -1,7 +1,7 @@
 //! Disk faults: I/O errors and corruption, after which a node must stop, fail to start, or repair its store.
 
 use super::*;
-use balsa_engine::boot::BootError;
+use balsa_engine::stages::boot::BootError;
 
 impl World {
     /// Makes one of the next calls to a node's disk fail. The failure must stop a running process, or prevent

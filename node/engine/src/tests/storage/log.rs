@@ -1,7 +1,7 @@
 //! The limits of the log's files.
 
 use super::*;
-use crate::retention::Retention;
+use crate::log_release::retention::Retention;
 
 /// Returns a sole voter whose log is limited to 1,200 bytes, and its flushed index.
 fn flushed() -> (Node, Index) {

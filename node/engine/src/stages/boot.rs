@@ -5,11 +5,11 @@
 //! start takes the same path ([`open`]).
 
 use super::apply_stage::{ApplyStage, InstallingError, newest_installed};
-use super::clock::ClusterClock;
-use super::evidence::{Mark, MarkFile};
 use super::log_stage::LogStage;
-use super::snapshot_frame::{FrameError, to_meta};
-use super::{EngineConfig, log_start};
+use crate::clock::ClusterClock;
+use crate::evidence::{Mark, MarkFile};
+use crate::snapshot_frame::{FrameError, to_meta};
+use crate::{EngineConfig, log_start};
 use balsa_log::{DiskDir, Log, LogConfig, LogError, LogIdentity, OpenError, Recovered};
 use balsa_raft::membership::Membership;
 use balsa_raft::ready::SnapshotMeta;

@@ -4,12 +4,12 @@
 //! This stage is the store's only writer, and knows nothing about terms or votes. It also installs snapshots,
 //! so that an installation can never race with applying entries.
 
-use super::event::{Committed, Origin, Replay, Tickets};
-use super::evidence::Digests;
-use super::message::{ForwardResult, PeerMessage};
-use super::request::{WriteError, response_to_retry};
-use super::snapshot_frame::{FrameError, decode_meta, encode_meta};
-use super::storage::Disks;
+use crate::event::{Committed, Origin, Replay, Tickets};
+use crate::evidence::Digests;
+use crate::message::{ForwardResult, PeerMessage};
+use crate::request::{WriteError, response_to_retry};
+use crate::snapshot_frame::{FrameError, decode_meta, encode_meta};
+use crate::storage::Disks;
 use balsa_log::{DiskDir, durable_file};
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Entry, EntryKind, Index, NodeId};
@@ -17,6 +17,9 @@ use balsa_store::command::Reply;
 use balsa_store::{ApplyError, StagedSnapshot, Store, StoreError};
 use std::collections::VecDeque;
 use std::io;
+
+/// The name by which `log_filter` selects this module's lines.
+const LOG_TARGET: &str = "balsa_engine::apply_stage";
 
 /// The file in the data directory that records the log position of the last snapshot whose installation was
 /// started.
@@ -241,7 +244,7 @@ impl ApplyStage {
             }
             Ok(None) => Ok(false),
             Err(ApplyError::Store { source, .. }) => {
-                tracing::debug!(error = %source, "the store is still damaged");
+                tracing::debug!(target: LOG_TARGET, error = %source, "the store is still damaged");
                 Ok(false)
             }
             Err(error) => Err(error),
@@ -285,7 +288,7 @@ impl ApplyStage {
         }
 
         let rebuilt = self.store.rebuild_from(copy).map_err(failed)?;
-        tracing::info!(index = rebuilt.applied_index(), "the store was rebuilt from the log");
+        tracing::info!(target: LOG_TARGET, index = rebuilt.applied_index(), "the store was rebuilt from the log");
         Ok(Some(rebuilt))
     }
 
@@ -349,7 +352,7 @@ pub fn replay_entry(store: &mut Store, entry: &Entry) -> Result<(), ApplyError> 
 
 /// Returns the metadata of the newest recorded snapshot that was really installed, given the store's
 /// `applied` index.
-pub(super) fn newest_installed(
+pub(crate) fn newest_installed(
     dir: &DiskDir,
     applied: Index,
 ) -> Result<Option<SnapshotMeta>, InstallingError> {

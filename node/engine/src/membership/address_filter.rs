@@ -18,7 +18,7 @@ const CONFIRMED_MAX: usize = 64;
 
 /// The recorded addresses that this node may or may not dial.
 #[derive(Debug)]
-pub(super) struct AddressFilter {
+pub(crate) struct AddressFilter {
     /// Becomes [`StartKind::Ordinary`] once this node's address has committed.
     kind: StartKind,
     former: BTreeSet<String>,
@@ -27,25 +27,25 @@ pub(super) struct AddressFilter {
 }
 
 impl AddressFilter {
-    pub(super) fn new(config: &EngineConfig) -> AddressFilter {
+    pub(crate) fn new(config: &EngineConfig) -> AddressFilter {
         let former = config.former_addresses.clone();
         AddressFilter { kind: config.start_kind, former, confirmed: BTreeSet::new() }
     }
 
     /// Returns whether an address from the membership may be dialled.
-    pub(super) fn allows(&self, address: &str) -> bool {
+    pub(crate) fn allows(&self, address: &str) -> bool {
         match self.kind {
             StartKind::Ordinary => !self.former.contains(address),
             StartKind::Joined | StartKind::Relocated => self.confirmed.contains(address),
         }
     }
 
-    pub(super) fn former(&self) -> &BTreeSet<String> {
+    pub(crate) fn former(&self) -> &BTreeSet<String> {
         &self.former
     }
 
     /// Records that a peer of this node has `address`. Returns whether that has changed the filter.
-    pub(super) fn confirm(&mut self, address: &str) -> bool {
+    pub(crate) fn confirm(&mut self, address: &str) -> bool {
         let was_former = self.former.remove(address);
         let is_needed = self.kind != StartKind::Ordinary && self.confirmed.len() < CONFIRMED_MAX;
         let is_new = is_needed && self.confirmed.insert(address.to_owned());
@@ -53,7 +53,7 @@ impl AddressFilter {
     }
 
     /// Follows a committed membership. Returns whether that has changed the filter.
-    pub(super) fn note_committed(&mut self, config: &EngineConfig, directory: &Directory) -> bool {
+    pub(crate) fn note_committed(&mut self, config: &EngineConfig, directory: &Directory) -> bool {
         // A membership without this node's current address may still be that of the original.
         if directory.get(config.id).is_none_or(|own| own.peer_address != config.peer_address) {
             return false;

@@ -8,7 +8,7 @@
 //!
 //! The Raft core decides whether a snapshot is wanted before [`IncomingSnapshot::begin`] is called.
 
-use super::snapshot_frame::{Offer, Response};
+use crate::snapshot_frame::{Offer, Response};
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Index, NodeId};
 use balsa_store::{SnapshotSink, StagedSnapshot, Store, StoreError};
@@ -199,10 +199,10 @@ impl Transfer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::apply_jobs::{ApplyJob, StoreWriter};
-    use crate::apply_stage::ApplyStage;
     use crate::snapshot_frame::SnapshotFrame;
-    use crate::snapshot_send::{OutgoingSnapshot, SendOutcome};
+    use crate::stages::apply_jobs::{ApplyJob, StoreWriter};
+    use crate::stages::apply_stage::ApplyStage;
+    use crate::stages::snapshot_send::{OutgoingSnapshot, SendOutcome};
     use crate::tests::Numbers;
     use balsa_log::{DiskDir, SimDisk};
     use balsa_raft::Term;

@@ -3,9 +3,9 @@
 //! These are mostly the members, at the addresses in the [`Directory`]. But that may be out of date, so nodes
 //! also report their own addresses. A removed member stays in the book until it has learned of its removal.
 
-use crate::address_filter::AddressFilter;
 use crate::config::EngineConfig;
 use crate::directory::Directory;
+use crate::membership::address_filter::AddressFilter;
 use balsa_raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 

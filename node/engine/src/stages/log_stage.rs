@@ -5,12 +5,15 @@
 //! as space is available. A leader in that state steps down, because its own append is not durable within an
 //! election timeout.
 
-use super::event::{ArchiveJob, ArchiveRead, LogJob};
 use super::flush_stage::StoreFullFlag;
-use super::storage::Disks;
+use crate::event::{ArchiveJob, ArchiveRead, LogJob};
+use crate::storage::Disks;
 use balsa_log::{Archive, Log, LogError, LogWrite, NextSegment};
 use balsa_raft::ready::PersistToken;
 use std::collections::VecDeque;
+
+/// The name by which `log_filter` selects this module's lines.
+const LOG_TARGET: &str = "balsa_engine::log_stage";
 
 /// The number of bytes appended to the log between checks of free disk space. A check costs a system call,
 /// and the reserved disk headroom is far larger than this interval.
@@ -143,7 +146,7 @@ impl LogStage {
                 Ok(()) => Ok(None),
                 // The scrub keeps reporting the damage, so later writes need not wait for free space.
                 Err(error @ LogError::Full { .. }) => {
-                    tracing::error!(%error, "the damaged log cannot be replaced until the disk has space for a new segment");
+                    tracing::error!(target: LOG_TARGET, %error, "the damaged log cannot be replaced until the disk has space for a new segment");
                     Ok(None)
                 }
                 Err(error) => Err(error),
@@ -157,8 +160,7 @@ impl LogStage {
 
     /// Runs a job on the archive. An error is not fatal, because the peer can get another snapshot.
     fn run_archive_job(&mut self, job: &ArchiveJob) {
-        let warn =
-            |error| tracing::warn!(%error, "the log archive failed, so a member may need another snapshot");
+        let warn = |error| tracing::warn!(target: LOG_TARGET, %error, "the log archive failed, so a member may need another snapshot");
         match job {
             ArchiveJob::Add { prev_term, entries } => {
                 self.archive.add(*prev_term, entries).unwrap_or_else(warn)

@@ -8,7 +8,7 @@
 //! - After an interruption, chunks are sent only once the receiver has responded to an offer made since then.
 //! - The transfer fails if the receiver keeps requesting the same chunk on an unbroken connection.
 
-use super::snapshot_frame::{Offer, Response, SnapshotFrame};
+use crate::snapshot_frame::{Offer, Response, SnapshotFrame};
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Index, Term};
 use balsa_store::{SnapshotSource, StoreError};

@@ -5,17 +5,20 @@
 //! therefore implemented once, and the simulator tests it.
 
 use super::apply_stage::{Applied, ApplyStage, InstallError};
-use super::event::{Committed, Event, Replay, Tickets};
-use super::message::PeerMessage;
-use super::request::WriteError;
-use super::snapshot_frame::{Offer, Response};
 use super::snapshot_receive::{ChunkOutcome, IncomingSnapshot, SpaceBackoff};
+use crate::event::{Committed, Event, Replay, Tickets};
+use crate::message::PeerMessage;
+use crate::request::WriteError;
+use crate::snapshot_frame::{Offer, Response};
 use balsa_raft::ready::SnapshotMeta;
 use balsa_raft::{Index, NodeId};
 use balsa_store::command::Reply;
 use balsa_store::{ApplyError, FlushJob, StagedSnapshot, Store, StoreError};
 use bytes::Bytes;
 use std::collections::VecDeque;
+
+/// The name by which `log_filter` selects this module's lines.
+const LOG_TARGET: &str = "balsa_engine::apply_jobs";
 
 /// The interval between garbage collection sweeps of the store, in ms. Sweeps matter under light load; under
 /// heavy load, regular flushes collect the garbage.
@@ -238,7 +241,7 @@ impl StoreWriter {
     /// checks for damage, and the driver must do so at startup.
     pub fn report_damage<T: Tickets>(&mut self) -> Option<Event<T>> {
         let damage = self.stage.store().damage().filter(|_| !self.is_damage_reported)?;
-        tracing::error!(
+        tracing::error!(target: LOG_TARGET,
             damage,
             "the store is damaged: this node serves no reads until the file can be read again or is replaced"
         );

@@ -8,6 +8,9 @@ use balsa_store::{FlushJob, StoreError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// The name by which `log_filter` selects this module's lines.
+const LOG_TARGET: &str = "balsa_engine::flush_stage";
+
 /// The interval between retries of a flush that failed on a full disk, in ms.
 pub const FLUSH_RETRY_MS: u64 = 100;
 
@@ -37,7 +40,7 @@ pub struct FlushStage {
 
 impl FlushStage {
     /// Creates the flush stage, which reports a full disk through `full_flag`, the flag from
-    /// [`LogStage::store_full_flag`](crate::log_stage::LogStage::store_full_flag).
+    /// [`LogStage::store_full_flag`](crate::stages::log_stage::LogStage::store_full_flag).
     pub fn new(full_flag: StoreFullFlag) -> FlushStage {
         FlushStage { job: None, full_flag }
     }
@@ -58,13 +61,13 @@ impl FlushStage {
         match job.run() {
             Ok(index) => {
                 if self.full_flag.set(false) {
-                    tracing::info!("disk space is available again: the store was flushed");
+                    tracing::info!(target: LOG_TARGET, "disk space is available again: the store was flushed");
                 }
                 Ok(Some(index))
             }
             Err(error) if error.is_disk_full() => {
                 if self.full_flag.set(true) {
-                    tracing::error!(
+                    tracing::error!(target: LOG_TARGET,
                         %error,
                         "cannot flush the store because the disk is full: this node acknowledges no writes until space \
                          is available"
