@@ -55,7 +55,7 @@ pub mod membership;
 
 mod parts;
 
-pub mod repair;
+pub mod restore;
 
 mod scheduled_backups;
 

@@ -9,7 +9,7 @@ use balsa_node::config::{self, Config, ServeArgs, Settings};
 use balsa_node::data_dir::{self, cluster_key, temporary};
 use balsa_node::dev::DevArgs;
 use balsa_node::logging;
-use balsa_node::repair::{self, RepairError, RestoreOptions, Tokens};
+use balsa_node::restore::{self, RepairError, RestoreOptions, Tokens};
 use balsa_node::runtime;
 use balsa_tls::{ca_certificates, jwt, new_key};
 use balsa_wire::environment;
@@ -245,7 +245,7 @@ fn recover(args: RepairArgs, json: bool, new_cluster: Option<u64>, allow_damage:
         data: Some(args.data.clone()),
         ..Settings::default()
     });
-    let recovery = repair::recover(&config, args.yes, new_cluster);
+    let recovery = restore::recover(&config, args.yes, new_cluster);
     if let Ok(recovery) = &recovery {
         recovery.clock_warning.iter().for_each(print_warning);
         if json {
@@ -380,13 +380,13 @@ fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     // The closure collects every error, so that the report file gets it too.
     let mut report = || {
         if args.repair.yes {
-            repair::announce_restore(&config)?;
+            restore::announce_restore(&config)?;
         }
         config.complete()?;
         config.validate_size_limits()?;
 
         let restored =
-            repair::restore_from(&config, &args.file, args.at, args.cluster, options, args.repair.yes)?;
+            restore::restore_from(&config, &args.file, args.at, args.cluster, options, args.repair.yes)?;
         restored.clock_warning.iter().for_each(print_warning);
         if let Some(etcd) = restored.etcd.as_ref().filter(|_| args.json) {
             // The JSON report has no fields for what the import leaves out.
@@ -424,12 +424,12 @@ fn export(ExportArgs { file, prefix, scratch, at, cluster, backup_key }: ExportA
     let config = Config::from_settings(Settings { data: Some(scratch), backup_key, ..Settings::default() });
     let choice = ReadOptions { covering: at, cluster, ..ReadOptions::default() };
     let output = std::io::BufWriter::new(std::io::stdout());
-    print_message(repair::export(&config, &file, choice, &prefix, output)?);
+    print_message(restore::export(&config, &file, choice, &prefix, output)?);
     Ok(())
 }
 
 fn set_aside(args: &RepairArgs) -> anyhow::Result<()> {
-    let kept = repair::set_aside(&args.data, args.yes).map_err(Into::into);
+    let kept = restore::set_aside(&args.data, args.yes).map_err(Into::into);
     let report = kept.map(|kept| match kept {
         None => format!("{} is empty", args.data.display()),
         Some(kept) if args.yes => format!("the data was moved to {}", kept.display()),
@@ -458,7 +458,7 @@ struct ClearArgs {
 }
 
 fn clear_aside(args: &ClearArgs) -> anyhow::Result<()> {
-    let kept = repair::clear_aside(&args.data, args.yes)?;
+    let kept = restore::clear_aside(&args.data, args.yes)?;
     for kept in &kept {
         println!("{}{}", if args.yes { "deleted " } else { "" }, kept.display());
     }

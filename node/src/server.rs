@@ -36,7 +36,7 @@ mod tests;
 use crate::config::Config;
 use crate::data_dir::{DataDirLock, LockError, identity};
 use crate::membership::{self, ControlCall, Member, MembershipSettings, WaitReason};
-use crate::repair::BootstrapRestore;
+use crate::restore::BootstrapRestore;
 use crate::shell::{self, Arrival, Departure};
 use balsa_engine::Event;
 use balsa_engine::request::Unavailable;

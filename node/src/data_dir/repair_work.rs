@@ -1,4 +1,4 @@
-//! Marker files and temporary files of an unfinished [repair](crate::repair).
+//! Marker files and temporary files of an unfinished [repair](crate::restore).
 
 use super::{random_id, temporary};
 use balsa_engine::stages::boot;

@@ -1,6 +1,6 @@
 //! One scheduled backup: claim, upload, verification and retention.
 
-use crate::repair::download_into;
+use crate::restore::download_into;
 use crate::service::{BackupStream, Service};
 use balsa_backup::{
     Capacity, Catalog, ClaimName, Destination, Download, Error, ErrorKind, Keys, NewBackup, Retention,

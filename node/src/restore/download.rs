@@ -1,7 +1,7 @@
 //! Choosing, downloading and decrypting the backup for `restore` and `export`.
 
+use super::from_backup::{check_restore_target, restore_file};
 use super::incoming::Incoming;
-use super::restore::{check_restore_target, restore_file};
 use super::{RepairError, Restoration, RestoreOptions};
 use crate::config::Config;
 use crate::logging;

@@ -3,6 +3,9 @@
 use balsa_store::Store;
 use bytes::Bytes;
 
+/// The name by which `log_filter` selects this module's lines.
+const LOG_TARGET: &str = "balsa_node::repair::kept_history";
+
 /// The number of prefixes that the warning names. On Kubernetes, a whole report must fit into 4 KiB.
 const NAMED_MAX: usize = 3;
 /// The length to which the warning cuts a prefix.
@@ -35,6 +38,6 @@ pub(super) fn warning_for(store: &Store) -> Option<String> {
 /// Logs the warning for a store that is about to become a new cluster.
 pub(super) fn log_warning(store: &Store) {
     if let Some(warning) = warning_for(store) {
-        tracing::warn!("{warning}");
+        tracing::warn!(target: LOG_TARGET, "{warning}");
     }
 }

@@ -4,7 +4,7 @@
 //! an interrupted one is deleted, and the next attempt starts again with the newest backup.
 
 use super::backup_file::download_into;
-use super::restore::{FIRST_TERM, revision_jump};
+use super::from_backup::{FIRST_TERM, revision_jump};
 use super::{RepairError, authentication, clock};
 use crate::config::Config;
 use crate::data_dir::repair_work;
@@ -15,6 +15,9 @@ use balsa_raft::Index;
 use balsa_store::access::ANONYMOUS;
 use balsa_store::{DiskRows, Store, StoreError};
 use std::sync::Arc;
+
+/// The name by which `log_filter` selects this module's lines.
+const LOG_TARGET: &str = "balsa_node::repair::at_bootstrap";
 
 /// Restores the newest undamaged backup from the `restore_from` setting.
 #[derive(Debug)]
@@ -46,7 +49,7 @@ impl BootstrapRestore {
                 is_unattended: true,
                 covering: None,
             },
-            |error| tracing::warn!(%error, "trying an older backup; the writes after it are lost"),
+            |error| tracing::warn!(target: LOG_TARGET, %error, "trying an older backup; the writes after it are lost"),
             |download| {
                 waiting.wait_for(format!("the restore of {} to finish", download.location()));
                 self.install(download)
@@ -74,13 +77,13 @@ impl BootstrapRestore {
         let to = revision_jump(header)?;
         let taken_ms = download.origin.as_ref().map(|origin| origin.time_ms);
         if let Some(warning) = clock::warning(&verified.position, taken_ms) {
-            tracing::warn!("{warning}");
+            tracing::warn!(target: LOG_TARGET, "{warning}");
         }
         super::kept_history::log_warning(&store);
         store.jump_to(to)?;
 
         let backup = download.location().to_string();
-        tracing::info!(backup, keys = header.keys, revision = header.revision, "restored a backup");
+        tracing::info!(target: LOG_TARGET, backup, keys = header.keys, revision = header.revision, "restored a backup");
         Ok(RestoredState {
             index: Index(to.applied_index),
             term: FIRST_TERM,
@@ -162,7 +165,7 @@ impl InitialRestore for BootstrapRestore {
                     };
                     return Err(format!("{error}; to start an empty cluster instead, set {setting} to true"));
                 }
-                tracing::warn!("starting an empty cluster, because {error}");
+                tracing::warn!(target: LOG_TARGET, "starting an empty cluster, because {error}");
                 Ok(None)
             }
             Err(error) => Err(error.to_string()),

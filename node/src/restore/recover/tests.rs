@@ -177,7 +177,7 @@ fn an_interrupted_recovery_can_be_set_aside() {
             let begun = work.begun().unwrap().unwrap();
             work.take_step(&begun).unwrap();
         }
-        assert!(crate::repair::set_aside(home.path(), true).unwrap().is_some());
+        assert!(crate::restore::set_aside(home.path(), true).unwrap().is_some());
         assert_eq!(unfinished_command(&work.repair.dir).unwrap(), None, "after {cut} steps");
         assert!(identity::load(&work.repair.dir).unwrap().is_some_and(|own| own.is_joining()));
         assert!(!work.repair.has_log().unwrap() && !home.path().join("state").exists(), "after {cut} steps");

@@ -131,7 +131,7 @@ impl Drop for Incoming {
 mod tests {
     use super::*;
     use crate::config::Settings;
-    use crate::repair::restore::check_restore_target as check;
+    use crate::restore::from_backup::check_restore_target as check;
     use balsa_wire::backup::{Header, Writer};
 
     fn config(data: &Path) -> Config {

@@ -1,4 +1,5 @@
-//! Offline repair of a data directory: the commands `recover`, `restore`, `set-aside` and `clear-aside`.
+//! Restores and exports of backups, and the other offline commands on a data directory: `recover`, which
+//! restores a cluster from one member's data, `set-aside` and `clear-aside`.
 //!
 //! An operator or the kubectl plugin runs these commands, because they rest on facts that no node can know,
 //! such as that the quorum is lost permanently. Each command is a dry run unless it is confirmed with
@@ -15,12 +16,12 @@ mod download;
 mod etcd_access;
 mod etcd_file;
 mod export;
+mod from_backup;
 mod incoming;
 mod kept_history;
 mod past;
 mod progress;
 mod recover;
-mod restore;
 mod set_aside;
 mod successor;
 
@@ -30,9 +31,9 @@ pub use clear_aside::clear_aside;
 pub use download::{restore, restore_from};
 pub use etcd_file::EtcdReport;
 pub use export::export;
+pub use from_backup::{Restoration, RestoreOptions, Tokens, announce_restore};
 pub use past::RewindReport;
 pub use recover::{Recovery, recover};
-pub use restore::{Restoration, RestoreOptions, Tokens, announce_restore};
 pub use set_aside::set_aside;
 
 use crate::data_dir::LockError;

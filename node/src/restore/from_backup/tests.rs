@@ -3,7 +3,7 @@
 use super::*;
 use crate::config::Settings;
 use crate::membership::Member;
-use crate::repair::restore;
+use crate::restore::restore;
 use balsa_engine::stages::boot;
 use balsa_store::command::{AddToken, Command, Operation, Put, encode, stamp};
 use balsa_store::{DiskRows, MemoryRows, REVISION_JUMP_MIN, Store, StoreConfig};

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::config::Settings;
-use crate::repair::restore;
+use crate::restore::restore;
 use balsa_etcd_snapshot::testing::{Builder, etcd_3_4, etcd_3_6};
 use balsa_store::command::{Command, Compact, Delete, Operation, Put, Value, encode, lease_of_id, stamp};
 use balsa_store::{DiskRows, View};
