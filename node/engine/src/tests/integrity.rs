@@ -212,7 +212,8 @@ fn only_a_node_without_evidence_of_a_loss_proceeds_with_a_majority() {
         node.hear(OTHER, StateReport { kept_by_receiver: claim("peer"), ..report(2, 2, 3) });
         node.step(OTHER, 2, Body::Heartbeat { commit: Index(claim("leader")), context: 0 });
         node.wait(LONG_MS);
-        assert_eq!(node.grants(3, 2, 3), evidence == "none", "{evidence}");
+        // A node that stopped waiting after a loss would abstain in term 3 anyway.
+        assert_eq!(node.grants(4, 2, 3), evidence == "none", "{evidence}");
         assert_eq!(node.notices() == [NoticeKind::LostData], evidence != "none", "{evidence}");
     }
 }
