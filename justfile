@@ -11,10 +11,10 @@ default:
 dev *args:
     cargo run --release -- dev "$@"
 
-# Build the node and run its unit and API tests
+# Test Raft, the log, the store and the engine
 [group('develop')]
 quick *args:
-    cargo test "$@"
+    cargo quick "$@"
 
 # Run all tests
 [group('develop')]
