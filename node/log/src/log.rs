@@ -84,7 +84,7 @@ impl Log {
         for entry in entries {
             log.writer.push(&Record::Entry(EntryRef::of(entry)))?;
         }
-        log.mark()?;
+        log.append_marker()?;
 
         // One rename makes the whole log appear, so a crash cannot leave a partial log.
         let extents = log.writer.state.extents.len();
@@ -126,8 +126,8 @@ impl Log {
         // A full disk must not prevent the node from starting. Until the segment reserved for a full disk
         // exists again, the log rejects entries but accepts other records, such as votes.
         match log.writer.segments.make_reserve() {
-            Ok(()) => log.mark()?,
-            Err(LogError::Full { .. }) if log.ready_bytes() >= MARKER_BYTES_MAX => log.mark()?,
+            Ok(()) => log.append_marker()?,
+            Err(LogError::Full { .. }) if log.ready_bytes() >= MARKER_BYTES_MAX => log.append_marker()?,
             Err(LogError::Full { .. }) => {}
             Err(error) => return Err(error.into()),
         }
@@ -207,7 +207,7 @@ impl Log {
     ///
     /// Call this when the log is idle and before shutdown. It does nothing if the log already ends with a
     /// marker batch.
-    pub fn mark(&mut self) -> Result<(), LogError> {
+    pub fn append_marker(&mut self) -> Result<(), LogError> {
         // Sync first, because the marker's header covers only what is durable when it is written.
         self.sync()?;
 

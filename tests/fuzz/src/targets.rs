@@ -404,7 +404,7 @@ fn log_files() -> Box<dyn FnMut(&mut Random)> {
     write(&mut log, Term(4), 11, 8);
     write(&mut log, Term(4), 15, 60); // This write overwrites some log entries and spills into new segments.
     log.release(&LogStart { index: Index(9), term: Term(4), ..start }).expect("a sound disk");
-    log.mark().expect("a sound disk");
+    log.append_marker().expect("a sound disk");
     drop(log);
     disk.crash();
     let paths: Vec<PathBuf> =

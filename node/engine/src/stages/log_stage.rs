@@ -205,7 +205,7 @@ impl LogStage {
     /// arrived for a while.
     pub fn idle(&mut self) -> Result<(), LogError> {
         self.is_preallocation_paused = false;
-        self.log.mark()
+        self.log.append_marker()
     }
 
     /// Returns the task of preallocating the next log segment, if a segment is needed. Run the task

@@ -60,7 +60,7 @@ fn each_call_fails_once() {
                     Ok(()) => synced.unwrap(),
                     Err(LogError::Poisoned(_)) => {
                         assert!(matches!(synced, Err(LogError::Poisoned(_))), "{context}: {synced:?}");
-                        assert!(matches!(log.mark(), Err(LogError::Poisoned(_))), "{context}");
+                        assert!(matches!(log.append_marker(), Err(LogError::Poisoned(_))), "{context}");
                         assert!(matches!(log.next_segment(0), Err(LogError::Poisoned(_))), "{context}");
                     }
                     Err(error) => panic!("{context}: {error}"),
@@ -113,7 +113,7 @@ fn a_failed_fsync_is_never_retried() {
     let syncs = disk.counters().syncs;
     assert!(matches!(log.sync(), Err(LogError::Poisoned(_))));
     assert!(matches!(log.append(&LogWrite::default()), Err(LogError::Poisoned(_))));
-    assert!(matches!(log.mark(), Err(LogError::Poisoned(_))));
+    assert!(matches!(log.append_marker(), Err(LogError::Poisoned(_))));
     let beyond = LogStart { index: log.last_index(), ..LogStart::default() };
     assert!(matches!(log.release(&beyond), Err(LogError::Poisoned(_))));
     assert_eq!(disk.counters().syncs, syncs);
@@ -269,7 +269,7 @@ fn a_start_marks_the_log_as_long_as_a_marker_fits() {
     disk.crash();
     let (mut log, _) = open(&disk).unwrap();
     let before = disk.counters();
-    log.mark().unwrap();
+    log.append_marker().unwrap();
     assert_eq!(disk.counters(), before, "it is marked");
 }
 

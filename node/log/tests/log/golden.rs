@@ -81,7 +81,7 @@ fn small_log() -> SimDisk {
     };
     log.release(&to(2, 1)).unwrap();
     log.append(&LogWrite { reset: Some(&to(9, 2)), ..LogWrite::default() }).unwrap();
-    log.mark().unwrap();
+    log.append_marker().unwrap();
     drop(log);
     disk.crash();
     disk

@@ -70,7 +70,7 @@ proptest! {
             log = reopened;
             asked = false;
         }
-        log.mark().unwrap();
+        log.append_marker().unwrap();
         model.acknowledge_all();
         let mut random = SplitMix64::seed_from_u64(1);
         disk.power_loss(&mut || random.next_u64());
@@ -218,8 +218,8 @@ fn a_marker_is_written_once() {
     let (_, log, _) = run(&disk, &[Step::Append(1, 10), Step::Mark]);
     let mut log = log.unwrap();
     let before = disk.counters();
-    log.mark().unwrap();
-    log.mark().unwrap();
+    log.append_marker().unwrap();
+    log.append_marker().unwrap();
     assert_eq!(disk.counters(), before);
     disk.crash();
     let (_, _) = open(&disk).unwrap();

@@ -63,7 +63,7 @@ fn member(home: &Path) {
     let (mut log, _) = Log::open(boot::log_folder(&folder), config.log(), OLD).unwrap();
     let hard_state = Some(HardState { term: Term(4), vote: Some(NodeId(0xa)) });
     log.append(&balsa_log::LogWrite { hard_state, reset: None, entries: &entries[1..] }).unwrap();
-    log.mark().unwrap();
+    log.append_marker().unwrap();
     identity::save(&folder, &own).unwrap();
     let mut store = store(home);
     store.apply_empty(1);
@@ -272,7 +272,7 @@ fn the_plan_and_the_result_name_a_kept_history_whose_rule_is_only_in_the_log() {
     });
     let (mut log, _) = Log::open(boot::log_folder(&folder(home.path())), config.log(), OLD).unwrap();
     log.append(&balsa_log::LogWrite { hard_state: None, reset: None, entries: &entries }).unwrap();
-    log.mark().unwrap();
+    log.append_marker().unwrap();
     drop(log);
 
     for confirmed in [false, true] {

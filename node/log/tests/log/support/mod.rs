@@ -215,7 +215,7 @@ impl Model {
             }
             Step::Sync => self.acknowledged_by(log.sync()),
             Step::Mark => {
-                let marked = self.acknowledged_by(log.mark());
+                let marked = self.acknowledged_by(log.append_marker());
                 if marked.is_ok() {
                     self.vouched = self.acknowledged;
                 }
