@@ -6,8 +6,9 @@
 //!    on shutdown.
 //! 2. `caller` authenticates the request, with the sources of identity in `auth`. `login` checks passwords,
 //!    and `challenge` requests them.
-//! 3. `context` authorizes and performs reads. The other operations build on it: `write` (with `compat` for
-//!    old feature levels and `renewals`), `watch`, `locks`, `backup`, `prefixes` and `key_hash`.
+//! 3. `context` authorizes the request, and `authorized_view` gives it data. The other operations build on
+//!    them: `write` (with `compat` for old feature levels and `renewals`), `watch`, `leases`, `locks`, `undo`,
+//!    `backup`, `prefixes`, `key_hash` and `cluster_status`.
 //! 4. `limits` bounds the resources that they use. `long_reads`, `reservation` and `table_space` apply
 //!    further limits to a request, and `pressure` reports who is near a limit.
 //! 5. `state` holds the shared state, and records each finished request in the metrics and in `telemetry`.

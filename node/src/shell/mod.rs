@@ -7,6 +7,7 @@
 //! | `balsa-log` | the log's writer | persists all pending writes with one fdatasync (group commit) |
 //! | `balsa-apply` | the store's writer | applies entries that may read the disk, and sends their replies |
 //! | `balsa-flush` | nothing | writes frozen overlays to disk at low priority; waits while the disk is full |
+//! | `balsa-mark` | the mark's file | records how far the log was synced and committed |
 //!
 //! The queue of client requests is bounded, and requests wait while it is full. The queue of peer messages is
 //! bounded, and applies backpressure to the connections. The queues between the threads are unbounded
