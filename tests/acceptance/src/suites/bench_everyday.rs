@@ -68,7 +68,9 @@ pub(crate) async fn run(quick: bool) -> Outcome<String> {
         }
         let peer = if matches!(workload, Workload::Http) { "Consul" } else { "etcd" };
         let (ours, theirs) = (median(ours.into_iter()), median(theirs.into_iter()));
-        rows.push(format!("{name} | {ours:.0} {unit} | {peer}: {theirs:.0} {unit} | {:.2}", ours / theirs));
+        let ratio = ours / theirs;
+        let ratio = if ratio < 0.01 { "< 0.01".to_owned() } else { format!("{ratio:.2}") };
+        rows.push(format!("{name} | {ours:.0} {unit} | {peer}: {theirs:.0} {unit} | {ratio}"));
     }
     manual::publish("bench-everyday", rounds, &rows)?;
     Ok("no failed request".to_owned())
