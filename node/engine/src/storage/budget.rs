@@ -126,3 +126,69 @@ fn of_quorum(
     let sizes = voters.map(|disk| size(&disk.report));
     sizes.clone().filter(has_quorum).max().or_else(|| sizes.min())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn disk(id: u64, bytes: u64) -> MemberDisk {
+        let report = SpaceReport {
+            capacity_bytes: bytes,
+            recent_capacity_bytes: bytes,
+            room_bytes: bytes / 10,
+            ..SpaceReport::default()
+        };
+        MemberDisk { id: NodeId(id), report, is_behind: false, is_advancing: true }
+    }
+
+    fn budget(quota_bytes: u64, disks: &[MemberDisk]) -> Budget {
+        Budget::new(quota_bytes, disks.to_vec(), &Membership::of_voters((1..=3).map(NodeId)))
+    }
+
+    /// Each of three voters and a learner is up to date, behind or down.
+    #[test]
+    fn the_capacity_is_that_of_the_best_quorum_or_else_of_the_smallest_running_voter() {
+        for states in 0..81 {
+            let member = |(id, bytes): (u32, u64)| {
+                let state = states / 3_u32.pow(id - 1) % 3;
+                (state < 2).then(|| MemberDisk { is_behind: state == 1, ..disk(id.into(), bytes) })
+            };
+            let disks: Vec<_> = (1..).zip([3_000, 2_000, 1_000, 500]).filter_map(member).collect();
+
+            let voters = disks.iter().filter(|disk| disk.id != NodeId(4));
+            let second_largest = voters.clone().filter(|disk| !disk.is_behind).nth(1);
+            let limiting = second_largest.or(voters.clone().next_back());
+            let expected = limiting.map_or(u64::MAX, |disk| disk.report.capacity_bytes);
+            assert_eq!(budget(0, &disks).capacity_bytes(), expected, "{disks:?}");
+            assert_eq!(budget(1_500, &disks).capacity_bytes(), expected.min(1_500), "{disks:?}");
+        }
+    }
+
+    #[test]
+    fn history_leaves_a_margin_but_keys_in_the_margin_leave_some_history() {
+        let budget = budget(0, &[disk(1, 1_000), disk(2, 1_000)]);
+        let targets = [0, 850, 900, 980].map(|key_bytes| budget.target_bytes(key_bytes, |_| true));
+        assert_eq!(targets, [900, 900, 950, 1_000]);
+        assert_eq!(margin_bytes(1 << 40), 512 * 1024 * 1024);
+    }
+
+    #[test]
+    fn writers_wait_for_a_lagging_member_only_if_it_advances_and_can_hold_the_store() {
+        for (is_behind, is_advancing, data_bytes, room_bytes) in
+            [(true, true, 500, 50), (true, true, 501, 100), (true, false, 500, 100), (false, true, 500, 100)]
+        {
+            let third = MemberDisk { is_behind, is_advancing, ..disk(3, 500) };
+            let budget = budget(0, &[disk(1, 1_000), disk(2, 1_000), third]);
+            assert_eq!(budget.room_bytes(data_bytes), room_bytes, "{third:?}, {data_bytes} bytes");
+        }
+    }
+
+    #[test]
+    fn garbage_may_exceed_the_quota_by_a_third() {
+        assert_eq!(
+            [1_199, 1_200, 1_201].map(|bytes| budget(900, &[]).overruns_quota(bytes)),
+            [false, false, true]
+        );
+        assert!(!budget(0, &[]).overruns_quota(u64::MAX));
+    }
+}

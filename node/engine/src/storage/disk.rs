@@ -221,3 +221,73 @@ impl Disks {
         self.measured.iter().flatten()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a disk with a headroom of 4,000 bytes, and segments and overlays of 100.
+    fn measured(free_bytes: u64, store: &HistorySize) -> Disks {
+        let mut disks = Disks::new(&EngineConfig { disk_headroom_bytes: 4_000, ..crate::tests::config() });
+        let space =
+            Space { free_bytes, store_directory_bytes: 50_000, log_directory_bytes: 300, ..Space::default() };
+        disks.measure(space, Some(store));
+        disks
+    }
+
+    #[test]
+    fn writes_stop_at_three_quarters_of_the_headroom_and_the_log_at_half() {
+        for (free_bytes, room_bytes, spare_log_bytes, is_log_full, may_stall_log) in [
+            (11_000, 3_000, 8_900, false, false),
+            (4_100, 700, 2_000, false, false),
+            (4_099, 699, 1_999, false, true),
+            (3_100, 100, 1_000, false, true),
+            (3_000, 0, 900, false, true),
+            (2_001, 0, 0, false, true),
+            (2_000, 0, 0, true, true),
+        ] {
+            let disks = measured(free_bytes, &HistorySize::default());
+            assert_eq!(disks.own_capacity_bytes(), free_bytes + 46_000);
+            assert_eq!(
+                (
+                    disks.own_room_bytes(),
+                    disks.own_spare_log_bytes(),
+                    disks.is_log_full(),
+                    disks.may_stall_log()
+                ),
+                (room_bytes, spare_log_bytes, is_log_full, may_stall_log),
+                "{free_bytes} bytes are free"
+            );
+        }
+    }
+
+    #[test]
+    fn unflushed_changes_take_their_room_beforehand() {
+        let store = HistorySize { unflushed_bytes: 3_000, ..HistorySize::default() };
+        assert_eq!(measured(11_000, &store).own_room_bytes(), 2_000);
+    }
+
+    #[test]
+    fn without_headroom_fast_writes_leave_two_segments_and_an_overlay() {
+        let disks = Disks::new(&crate::tests::config());
+        assert_eq!([600, 300].map(|free_bytes| disks.room_within(free_bytes)), [100, 300 / SLOW_INTERVALS]);
+    }
+
+    #[test]
+    fn strangers_cannot_crowd_out_the_reports_of_members() {
+        let mut disks = Disks::new(&crate::tests::config());
+        let (first, last) = (NodeId(100), NodeId(100 + NON_MEMBERS_MAX as u64));
+        for id in first.0..=last.0 {
+            disks.note_other(NodeId(id), false, false, 1, None);
+        }
+        disks.note_other(first, false, false, 2, None);
+        disks.note_other(NodeId(2), true, false, 3, None);
+        disks.note_other(NodeId(3), true, false, 0, None);
+
+        let known = [first, last, NodeId(2), NodeId(3)].map(|id| disks.free_bytes(id));
+        assert_eq!(known, [Some(2), None, Some(3), None]);
+
+        disks.keep(&[NodeId(2)].into());
+        assert_eq!([first, NodeId(2)].map(|id| disks.free_bytes(id)), [None, Some(3)]);
+    }
+}

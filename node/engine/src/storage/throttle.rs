@@ -144,3 +144,58 @@ impl Throttle {
         self.writers.iter().filter(|(_, writer)| writer.is_heavy).map(|(principal, _)| principal.as_str())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALLOWANCE: u64 = 1_600;
+    const SMALL: u64 = ALLOWANCE / SMALL_DIVISOR;
+
+    fn throttle() -> Throttle {
+        Throttle::new(ALLOWANCE * ALLOWANCE_DIVISOR)
+    }
+
+    fn write(principal: impl ToString, bytes: u64) -> Write {
+        Write { principal: principal.to_string(), bytes, ..Write::default() }
+    }
+
+    #[test]
+    fn a_principal_is_heavy_for_good_once_it_exceeds_the_allowances_so_far() {
+        for (after_ms, allowances) in [(0, 1), (REFILL_MS - 1, 1), (REFILL_MS, 2), (2 * REFILL_MS, 3)] {
+            let mut throttle = throttle();
+            assert!(throttle.admits(7_000, &write("a", 10)));
+            assert!(throttle.admits(7_000 + after_ms, &write("a", allowances * ALLOWANCE - 10)));
+            assert!(!throttle.admits(7_000 + after_ms, &write("a", 1)));
+
+            assert!(!throttle.admits(100 * REFILL_MS, &write("a", 1)));
+            assert!(throttle.admits(100 * REFILL_MS, &write("b", 2 * ALLOWANCE)), "a first write");
+            assert_eq!(Vec::from_iter(throttle.heavy_writers()), ["a"]);
+        }
+    }
+
+    #[test]
+    fn small_writes_pass_after_many_principals_have_used_the_shared_allowances() {
+        let mut throttle = throttle();
+        for principal in 0..ALLOWANCES {
+            assert_eq!(throttle.is_overdue(0), principal > ALLOWANCES / 2);
+            assert!(throttle.admits(0, &write(principal, ALLOWANCE)));
+        }
+        assert!(!throttle.admits(0, &write("large", SMALL + 1)));
+
+        let admitted = (100..1_000).filter(|principal| throttle.admits(0, &write(principal, SMALL))).count();
+        assert_eq!(admitted as u64, ALLOWANCES * SMALL_DIVISOR);
+    }
+
+    #[test]
+    fn the_wait_is_overdue_a_minute_after_the_first_rejection() {
+        let mut throttle = throttle();
+        assert!(throttle.admits(0, &write("a", ALLOWANCE)));
+        assert!(!throttle.is_overdue(u64::MAX));
+
+        for now_ms in [500, 900] {
+            assert!(!throttle.admits(now_ms, &write("a", 1)));
+        }
+        assert_eq!([499, 500].map(|ms| throttle.is_overdue(HEAVY_WAIT_MS + ms)), [false, true]);
+    }
+}

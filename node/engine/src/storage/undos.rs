@@ -70,3 +70,58 @@ impl Undos {
         self.0.values().filter(|undo| undo.is_spared).map(|undo| undo.oldest_revision).min()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn batch(principal: &str, reverts: Option<u64>) -> Write {
+        Write { principal: principal.to_owned(), is_bulk: true, reverts, ..Write::default() }
+    }
+
+    #[test]
+    fn each_undo_ends_with_its_own_last_batch() {
+        let mut undos = Undos::default();
+        assert!(!undos.note_attempt(0, &batch("a", None)), "an import is no undo");
+        for write in [batch("a", Some(10)), batch("b", Some(20))] {
+            assert!(undos.note_attempt(0, &write));
+            undos.note_admitted(&write);
+        }
+
+        let put = Write { is_bulk: false, ..batch("a", None) };
+        assert!(!undos.note_attempt(0, &put));
+        undos.note_admitted(&put);
+        assert_eq!(undos.oldest_revision(), Some(10));
+
+        for (principal, oldest) in [("a", Some(20)), ("b", None)] {
+            assert!(undos.note_attempt(0, &batch(principal, None)));
+            undos.note_admitted(&batch(principal, None));
+            assert_eq!(undos.oldest_revision(), oldest);
+        }
+    }
+
+    #[test]
+    fn an_undo_without_attempts_is_abandoned() {
+        let mut undos = Undos::inherited(100, Some(10));
+        assert!(!undos.is_any_confirmed());
+        undos.note_attempt(200, &batch("a", Some(20)));
+        assert!(undos.is_any_confirmed());
+
+        for (after_ms, oldest) in [(99, Some(10)), (100, Some(20)), (200, None)] {
+            undos.expire(ABANDONED_MS + after_ms);
+            assert_eq!(undos.oldest_revision(), oldest);
+        }
+    }
+
+    #[test]
+    fn an_undo_that_has_lost_its_protection_does_not_regain_it_but_the_next_one_has_its_own() {
+        let mut undos = Undos::default();
+        undos.note_attempt(0, &batch("a", Some(10)));
+        undos.stop_sparing();
+        undos.note_attempt(0, &batch("a", Some(10)));
+        assert_eq!((undos.oldest_revision(), undos.is_any_confirmed()), (None, false));
+
+        undos.note_attempt(0, &batch("b", Some(20)));
+        assert_eq!(undos.oldest_revision(), Some(20));
+    }
+}

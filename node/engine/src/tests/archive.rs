@@ -112,3 +112,38 @@ fn a_flush_of_more_than_one_file_is_archived_between_the_next_writes() {
     leading.write(2);
     assert_eq!(leading.engine.raft().first_index(), flushed.next());
 }
+
+#[test]
+fn the_archive_stays_until_its_receiver_has_the_last_entry() {
+    let (mut leading, archived) = after_long_snapshot();
+    let (first, last) = (archived[0].index, archived.last().unwrap().index);
+    leading.accepts(LEADER, leading.engine.raft().last_index());
+    read(&mut leading, archived);
+
+    for (matched, retained) in [(first, first), (last.prev(), first), (last, last.next())] {
+        leading.accepts(OTHER, matched);
+        leading.tick();
+        assert_eq!(leading.engine.first_retained(), retained, "up to {matched}");
+        assert_eq!(leading.engine.is_archived(matched.next()), matched < last, "up to {matched}");
+    }
+}
+
+#[test]
+fn only_a_snapshot_lets_the_log_take_the_space_that_the_store_leaves() {
+    let mut leading = Leading::new();
+    let at = leading.write(5);
+    leading.flush();
+    let hold_bytes = |leading: &mut Leading, free_bytes| {
+        let space = crate::storage::Space { free_bytes, ..Default::default() };
+        (0..2).for_each(|_| drop(leading.give(Event::Space(space))));
+        leading.engine.log_hold_bytes()
+    };
+    assert_eq!(hold_bytes(&mut leading, 2_300), 1_000, "half of what three segments leave");
+
+    leading.needs_snapshot(OTHER);
+    leading.give(Event::SnapshotBegun { to: OTHER, index: at });
+    leading.write(3);
+    let log_bytes = leading.engine.log_bytes();
+    assert_eq!(hold_bytes(&mut leading, 2_300), log_bytes + 2_200, "all but one segment");
+    assert_eq!(hold_bytes(&mut leading, 100), 100, "a full disk holds one segment");
+}

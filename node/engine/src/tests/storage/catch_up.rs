@@ -7,10 +7,10 @@ use crate::status::Shortfall;
 
 /// This capacity holds one store, but not two.
 const FOR_ONE: u64 = KEYS * 3 / 2;
-const AHEAD: u64 = 20;
+pub(super) const AHEAD: u64 = 20;
 
 /// Returns a follower with an outdated store, whose leader is ahead of it.
-fn returning(capacity_bytes: u64) -> Node {
+pub(super) fn returning(capacity_bytes: u64) -> Node {
     let mut node = Node::starting(3, with_headroom()).follows();
     node.hears(2, Body::Heartbeat { commit: Index(1), context: 0 });
     node.give(Event::Connected(OTHER));
@@ -21,7 +21,7 @@ fn returning(capacity_bytes: u64) -> Node {
     node
 }
 
-fn has_committed(node: &mut Node, id: u64, last_index: u64, report: SelfReport) {
+pub(super) fn has_committed(node: &mut Node, id: u64, last_index: u64, report: SelfReport) {
     let mut history = CommitHistory::default();
     for index in 1..=last_index {
         history.add_entry(&Entry {
@@ -38,7 +38,7 @@ fn has_committed(node: &mut Node, id: u64, last_index: u64, report: SelfReport) 
     introduces(node, id, false, Some(state), report);
 }
 
-fn is_offered_a_snapshot(node: &mut Node) {
+pub(super) fn is_offered_a_snapshot(node: &mut Node) {
     let meta = SnapshotMeta { index: Index(AHEAD), term: TERM, membership: Arc::new(membership()) };
     node.give(Event::SnapshotOffered { from: LEADER, term: TERM, offer: Offer { id: 1, ask: 1, meta } });
 }

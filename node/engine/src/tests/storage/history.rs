@@ -4,10 +4,10 @@ use super::*;
 use balsa_store::command::Provenance;
 
 /// With its margin of a tenth, this disk holds the keys and 4,000 bytes of history.
-const SMALL: u64 = 10_000;
+pub(super) const SMALL: u64 = 10_000;
 
 /// Returns the revision of the compaction that the leader has proposed but not committed.
-fn proposed_compaction(node: &Node) -> Option<u64> {
+pub(super) fn proposed_compaction(node: &Node) -> Option<u64> {
     let raft = node.engine.raft();
     raft.entries_from(raft.commit_index().next(), usize::MAX).iter().find_map(|entry| match command::decode(
         &entry.data,
@@ -22,7 +22,7 @@ fn proposed_compaction(node: &Node) -> Option<u64> {
 }
 
 /// Returns a leader with 10,000 bytes of history, and one follower with a disk of the given capacity.
-fn leading_with_follower(capacity_bytes: u64) -> Node {
+pub(super) fn leading_with_follower(capacity_bytes: u64) -> Node {
     let mut node = leading(with_headroom());
     stores(&mut node, KEYS, 10_000);
     reports(&mut node, 2, LARGE);

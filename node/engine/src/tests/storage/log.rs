@@ -55,3 +55,60 @@ fn no_flush_starts_that_would_only_wait_for_space() {
         assert_eq!(node.flushes.min(1), flushes, "{free_bytes} bytes are free");
     }
 }
+
+/// Crosses the log's size with the disk's capacity, the store's last flush and its damage.
+#[test]
+fn a_measurement_releases_what_the_limit_requires_and_nothing_that_is_needed() {
+    // The log may take half of what the store leaves, which is its usual limit at this capacity.
+    const AMPLE: u64 = KEYS + 2 * 1_200;
+    let applied = flushed().1.0;
+
+    for (capacity_bytes, limit_bytes) in [(AMPLE, 1_200), (AMPLE - 2, 100)] {
+        for log_bytes in [100, 101, 1_200, 1_201] {
+            for (durable, is_damaged) in (0..=applied).flat_map(|index| [(index, false), (index, true)]) {
+                let (mut node, _) = flushed();
+                node.engine.retention = Retention::new(Index(durable));
+                if is_damaged {
+                    node.give(Event::StoreDamaged { applied: Index(applied) });
+                }
+                node.give(Event::Space(Space { log_bytes, ..disk(capacity_bytes, KEYS) }));
+
+                let must_shrink = log_bytes > limit_bytes && !is_damaged;
+                let wanted = if capacity_bytes == AMPLE { applied.div_ceil(2) } else { applied };
+                let released = if must_shrink { wanted.min(durable) } else { 0 };
+                let needs_flush = must_shrink && durable < wanted;
+                assert_eq!(
+                    (node.engine.raft().first_index(), node.flushes > 0),
+                    (Index(released + 1), needs_flush),
+                    "{log_bytes} of {capacity_bytes} bytes, durable up to {durable}, damaged: {is_damaged}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn spare_segments_are_deleted_only_if_the_store_needs_their_space() {
+    for (capacity_bytes, log_directory_bytes, is_deleted) in
+        [(KEYS, 400, true), (KEYS, 399, false), (KEYS, 200, false), (LARGE, 400, false)]
+    {
+        let (mut node, _) = flushed();
+        node.give(Event::Space(Space { log_directory_bytes, ..disk(capacity_bytes, KEYS) }));
+        assert_eq!(node.has_deleted_spares, is_deleted, "{log_directory_bytes} of {capacity_bytes} bytes");
+    }
+}
+
+#[test]
+fn a_flush_releases_its_entries_at_once_only_if_that_frees_needed_space() {
+    for (capacity_bytes, log_bytes, is_released) in
+        [(KEYS, 101, true), (KEYS, 100, false), (KEYS, 99, false), (LARGE, 101, false)]
+    {
+        let (mut node, applied) = flushed();
+        node.engine.retention = Retention::new(Index::ZERO);
+        node.give(Event::Space(Space { log_bytes, ..disk(capacity_bytes, KEYS) }));
+
+        node.give(Event::Flushed(applied));
+        let first = node.engine.raft().first_index();
+        assert_eq!(first == applied.next(), is_released, "{log_bytes} of {capacity_bytes} bytes");
+    }
+}

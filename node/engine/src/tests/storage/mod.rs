@@ -2,6 +2,7 @@
 
 mod admission;
 mod catch_up;
+mod combined;
 mod history;
 mod log;
 

@@ -1,0 +1,107 @@
+//! The guards that matter only while two unusual states meet.
+
+use super::catch_up::{AHEAD, has_committed, is_offered_a_snapshot, returning};
+use super::history::{SMALL, leading_with_follower, proposed_compaction};
+use super::*;
+use balsa_store::command::Provenance;
+
+fn is_damaged(node: &mut Node) {
+    node.give(Event::StoreDamaged { applied: node.engine.raft().applied_index() });
+}
+
+fn own_sizes(node: &Node) -> SpaceReport {
+    node.engine.status().members[0].space.unwrap()
+}
+
+fn undo_by(name: &str, oldest_revision: u64) -> Command {
+    let provenance = Some(Provenance { reverts: Some(oldest_revision), ..Provenance::default() });
+    Command { provenance, ..put_by(name) }
+}
+
+/// Only the log has what the damaged store has lost, and no snapshot is on its way.
+#[test]
+fn a_log_that_waits_for_space_costs_the_store_only_if_that_is_intact() {
+    for has_damage in [false, true] {
+        let mut node = returning(KEYS + 50);
+        if has_damage {
+            is_damaged(&mut node);
+        }
+
+        // The harness would complete the log write at once, so its effects are dropped.
+        let entry = Entry { index: Index(2), term: TERM, kind: EntryKind::Noop, data: Bytes::new() };
+        let body =
+            Body::Append { prev_index: Index(1), prev_term: TERM, entries: vec![entry], commit: Index(1) };
+        says(&mut node.engine, 0, body);
+
+        for (now_ms, is_blocked) in [(100, false), (60_000, true)] {
+            node.now_ms = now_ms;
+            (2..=3).for_each(|id| has_committed(&mut node, id, AHEAD, SelfReport::default()));
+            node.give(Event::Space(Space {
+                free_bytes: HEADROOM,
+                log_directory_bytes: 350,
+                ..disk(0, KEYS)
+            }));
+            assert_eq!(node.has_discarded_store, is_blocked && !has_damage, "{now_ms} ms, {has_damage}");
+        }
+    }
+}
+
+#[test]
+fn a_damaged_store_counts_as_empty_but_its_log_takes_capacity() {
+    let mut node = returning(LARGE);
+    let space = Space { log_bytes: 700, ..disk(LARGE, KEYS) };
+    (0..2).for_each(|_| node.give(Event::Space(space)));
+    assert_eq!((own_sizes(&node).data_bytes, own_sizes(&node).capacity_bytes), (KEYS, LARGE));
+
+    is_damaged(&mut node);
+    (0..2).for_each(|_| node.give(Event::Space(space)));
+    assert_eq!((own_sizes(&node).data_bytes, own_sizes(&node).capacity_bytes), (0, LARGE - 600));
+}
+
+#[test]
+fn an_offered_snapshot_takes_the_space_of_the_log_unless_a_repair_may_need_that() {
+    for (has_damage, allowance_bytes) in [(false, 0), (true, (LARGE - KEYS) / 2)] {
+        let mut node = returning(LARGE);
+        assert_eq!(node.engine.log_allowance_bytes(), (LARGE - KEYS) / 2);
+        if has_damage {
+            is_damaged(&mut node);
+        }
+
+        is_offered_a_snapshot(&mut node);
+        assert_eq!(node.engine.log_allowance_bytes(), allowance_bytes);
+
+        node.now_ms += 5_000;
+        measures(&mut node, LARGE);
+        assert_eq!(node.engine.log_allowance_bytes(), (LARGE - KEYS) / 2, "the offer has expired");
+    }
+}
+
+#[test]
+fn two_undos_keep_the_history_that_the_older_one_needs() {
+    for undos in [[("a", 21), ("b", 41)], [("b", 41), ("a", 21)], [("a", 21), ("a", 41)]] {
+        let mut node = leading_with_follower(LARGE);
+        for (name, oldest_revision) in undos {
+            writes(&mut node, &undo_by(name, oldest_revision));
+        }
+
+        reports(&mut node, 3, SMALL);
+        writes(&mut node, &put());
+        assert_eq!(proposed_compaction(&node), Some(20), "{undos:?}");
+    }
+}
+
+#[test]
+fn a_second_compaction_waits_until_the_first_is_applied() {
+    let mut node = leading_with_follower(SMALL);
+    let mut entries_of_a_write = |is_committed| {
+        let before = node.engine.raft().last_index();
+        writes(&mut node, &put());
+        let entries = node.engine.raft().last_index().0 - before.0;
+        if is_committed {
+            node.all_respond(&[2, 3]);
+        }
+        entries
+    };
+
+    assert_eq!([false, true, false].map(&mut entries_of_a_write), [2, 1, 2]);
+}
