@@ -118,6 +118,15 @@ mod tests {
     }
 
     #[test]
+    fn the_lowest_unused_slot_is_free() {
+        let mut directory = Directory::default();
+        for (id, slot, free) in [(1, 1, 0), (2, 0, 2), (3, 3, 2)] {
+            directory.put(member(id, slot));
+            assert_eq!(directory.free_slot(), free);
+        }
+    }
+
+    #[test]
     fn removed_members_are_remembered_up_to_a_limit() {
         let mut directory = Directory::default();
         directory.remove(NodeId(7));

@@ -234,6 +234,21 @@ mod tests {
     }
 
     #[test]
+    fn at_the_limit_only_the_addresses_of_members_and_the_leader_stay() {
+        let (directory, leader) = (directory(2), Some(NodeId(9)));
+        let mut book = AddressBook::new(&config());
+        assert!(book.introduce(NodeId(2), "moved".into(), true, &directory, leader));
+        assert!(book.introduce(NodeId(9), "leader".into(), false, &directory, leader));
+
+        for id in (100..).take(MAX_INTRODUCED - 1) {
+            assert_eq!(book.introduced.len() as u64, id - 98);
+            assert!(!book.introduce(NodeId(id), "stranger".into(), false, &directory, leader));
+        }
+        let known: Vec<&str> = book.introduced.values().map(|node| node.address.as_str()).collect();
+        assert_eq!(known, ["moved", "leader", "stranger"]);
+    }
+
+    #[test]
     fn a_non_member_is_dialled_only_while_it_needs_responses() {
         let mut book = AddressBook::new(&config());
         assert!(!book.introduce(NodeId(9), "new".into(), false, &directory(2), None));

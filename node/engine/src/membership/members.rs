@@ -209,6 +209,22 @@ mod tests {
     }
 
     #[test]
+    fn strangers_cannot_crowd_out_the_reports_of_members() {
+        let mut members = Members::new(ME, 1_000);
+        let mut report = |id, is_member| {
+            members.note_build(NodeId(id), crate::message::BUILD.clone(), is_member);
+            let is_new = members.note_etcd_address(NodeId(id), EtcdAddress::Disabled, is_member);
+            (members.build_of(NodeId(id)).is_some(), is_new)
+        };
+
+        for id in 0..BUILDS_MAX as u64 {
+            assert_eq!(report(100 + id, false), (true, true));
+        }
+        assert_eq!(report(99, false), (false, false));
+        assert_eq!([report(PEER.0, true), report(PEER.0, true)], [(true, true), (true, false)]);
+    }
+
+    #[test]
     fn the_return_of_a_member_is_broadcast_at_once() {
         let mut members = Members::new(ME, 1_000);
         assert!(members.take_due_broadcast(5_000));

@@ -147,3 +147,14 @@ fn only_a_snapshot_lets_the_log_take_the_space_that_the_store_leaves() {
     assert_eq!(hold_bytes(&mut leading, 2_300), log_bytes + 2_200, "all but one segment");
     assert_eq!(hold_bytes(&mut leading, 100), 100, "a full disk holds one segment");
 }
+
+#[test]
+fn a_follower_that_keeps_up_takes_committed_entries_however_long_its_log_is() {
+    let mut node = super::membership::Node::following(3);
+    for index in (2..=100).map(Index) {
+        let entries = vec![Entry { index, term: TERM, kind: EntryKind::Command, data: vec![0; 100].into() }];
+        let prev_term = node.engine.raft().term_at(index.prev()).unwrap();
+        node.hears(2, Body::Append { prev_index: index.prev(), prev_term, entries, commit: index });
+    }
+    assert_eq!(node.engine.raft().last_index(), Index(100));
+}

@@ -1,5 +1,7 @@
 //! Membership changes, as seen by a single engine in the leader and follower roles. The tests play its peers.
 
+mod peers;
+
 use super::writes::commits;
 use super::*;
 use crate::message::{AdminResult, MemberProgress};
