@@ -82,5 +82,5 @@ pub(super) fn authorized_view(
         }
         Ok(authorize(caller).map_err(Error::from)?)
     };
-    Ok(call.context.stream_view_if(check)?.into_view())
+    Ok(call.context.view_if(check)?.into_view())
 }

@@ -458,7 +458,7 @@ async fn current_revision(call: &Call, span: &Span, start: Start) -> Result<u64,
             read => return Ok(read?.view().revision()),
         }
     }
-    Ok(context.view_if(may_read)?.view().revision())
+    Ok(context.view_if(may_read).map_err(Error::from)?.view().revision())
 }
 
 /// Returns the key range and the event types that a watch request selects.

@@ -71,7 +71,7 @@ async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, 
             (view, found)
         }
         Some(revision) => {
-            let view = context.view_at_least(revision, scope).await?.into_view();
+            let view = context.advance_to(current, revision, scope).await?.into_view();
             let history = view.clone().reaching(revision, keys);
             let key = key.to_owned();
             (view, context.read_history(move || history.get_at(key.as_bytes(), revision)).await?)

@@ -68,7 +68,7 @@ async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, 
     };
     let view = match wanted_revision {
         Some(revision) => {
-            context.view_at_least(revision, scope).await?.into_view().reaching(revision, span.bounds())
+            context.advance_to(current, revision, scope).await?.into_view().reaching(revision, span.bounds())
         }
         None => current.into_view(),
     };

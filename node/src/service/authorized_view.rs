@@ -75,28 +75,11 @@ impl RequestContext {
     /// Returns this node's latest state if the caller has the permission there. It does not wait, so it is for
     /// the later steps of a request.
     pub(crate) fn view_for(&self, can: Permission, over: Scope<'_>) -> Result<AuthorizedView<'_>, Error> {
-        self.view_if(|caller| caller.check(can, over))
+        Ok(self.view_if(|caller| caller.check(can, over))?)
     }
 
     /// Returns this node's latest state if the caller passes `check` there, without waiting.
-    pub(crate) fn view_if(
-        &self,
-        check: impl FnOnce(&Caller) -> Result<(), AccessError>,
-    ) -> Result<AuthorizedView<'_>, Error> {
-        let view = self.view();
-        let caller = if self.caller.is_authorized_at(view.position().access) {
-            Cow::Borrowed(&self.caller)
-        } else {
-            Cow::Owned(self.caller.reauthorized(&view))
-        };
-
-        check(&caller)?;
-        Ok(AuthorizedView { view, caller, age_ms: None })
-    }
-
-    /// Returns this node's latest state if the caller of a stream passes `check` there. A caller whose
-    /// credentials have expired since the stream began is anonymous.
-    pub(crate) fn stream_view_if<E>(
+    pub(crate) fn view_if<E>(
         &self,
         check: impl FnOnce(&Caller) -> Result<(), E>,
     ) -> Result<AuthorizedView<'_>, E> {
@@ -105,13 +88,17 @@ impl RequestContext {
         Ok(latest)
     }
 
-    /// Waits until the store has reached `revision`, and returns its state if the caller may read the keys in
-    /// `over` there.
-    pub(crate) async fn view_at_least(
+    /// Continues a read at a state that has reached `revision`, if the caller may read the keys in `over`
+    /// there.
+    pub(crate) async fn advance_to(
         &self,
+        read: AuthorizedView<'_>,
         revision: u64,
         over: Scope<'_>,
     ) -> Result<AuthorizedView<'_>, Error> {
+        // A view keeps compacted data on the disk, so it must not outlast the wait.
+        drop(read);
+
         let published = self.service.hub.published().listen();
         let reached = |view: View| (view.revision() >= revision).then_some(());
         if self.wait_for(self.deadline(), || published.next(), reached).await.is_none() {
@@ -122,13 +109,19 @@ impl RequestContext {
 
     /// Returns the caller with its rights in this node's latest state.
     pub(crate) fn latest_caller(&self) -> Caller {
-        self.caller.reauthorized(&self.view())
+        self.latest().caller.into_owned()
     }
 
-    /// Returns this node's latest state without a check, for an operation that filters its result.
+    /// Returns this node's latest state without a check, for an operation that filters its result. A caller
+    /// whose credentials have expired or were revoked since the request arrived is anonymous.
     pub(super) fn latest(&self) -> AuthorizedView<'_> {
         let view = self.view();
-        let caller = Cow::Owned(self.caller.reauthorized(&view));
+        let is_unchanged = self.caller.is_authorized_at(view.position().access) && !self.caller.has_expired();
+        let caller = if is_unchanged {
+            Cow::Borrowed(&self.caller)
+        } else {
+            Cow::Owned(self.caller.reauthorized(&view))
+        };
         AuthorizedView { view, caller, age_ms: None }
     }
 }

@@ -67,7 +67,8 @@ impl RequestContext {
     }
 
     fn authorize_backup(&self, access: &Access) -> Result<(), Error> {
-        self.view_if(|caller| caller.check_backup(access)).map(drop)
+        self.view_if(|caller| caller.check_backup(access))?;
+        Ok(())
     }
 }
 

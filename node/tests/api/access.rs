@@ -291,6 +291,29 @@ async fn a_watch_ends_before_the_first_event_that_its_caller_may_not_see() {
 }
 
 #[tokio::test]
+async fn a_read_whose_token_expires_while_it_waits_is_rejected() {
+    let limits =
+        balsa_node::service::Limits { request_timeout: Duration::from_secs(60), ..Default::default() };
+    let closed = SecureServer::start_with(Setup { limits, ..Setup::default() }).await;
+    closed.caller("web", shop()).await;
+    let short = closed.as_admin("POST", "/v1/tokens", r#"{"name":"web","ttl":"1s"}"#).await.json::<Value>();
+    let short = format!("authorization: Bearer {}", short["token"].as_str().unwrap());
+
+    // The cluster's clock stands still, so the token has a second left whenever a request arrives.
+    closed.server.set_status(|status| status.cluster_time_ms = 1);
+    for target in ["/v1/kv/a/1?revision=1", "/v1/kv?prefix=a/&revision=2"] {
+        let taken = closed.server.taken();
+        let expire_and_write = async {
+            crate::server::eventually("the read's ReadIndex", || closed.server.taken() > taken).await;
+            tokio::time::sleep(Duration::from_secs(1)).await; // the token's remaining lifetime
+            closed.as_admin("PUT", "/v1/kv/a/1", r#"{"value":"later"}"#).await;
+        };
+        let (read, ()) = tokio::join!(closed.ask(&short, "GET", target, ""), expire_and_write);
+        assert_eq!(read.0, 401, "{target}");
+    }
+}
+
+#[tokio::test]
 async fn a_pending_write_is_not_applied_after_its_permission_is_revoked() {
     let closed = SecureServer::start().await;
     let web = closed.caller("web", shop()).await;
