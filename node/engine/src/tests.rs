@@ -8,6 +8,7 @@ mod health;
 mod integrity;
 mod levels;
 mod membership;
+mod offers;
 mod own;
 mod promises;
 mod readiness;

@@ -224,7 +224,8 @@ mod tests {
     fn a_removed_member_is_dialled_until_its_removal_has_committed_and_its_time_has_passed() {
         let mut book = AddressBook::new(&config());
         book.directory_changed(&config(), &directory(3), &directory(2));
-        assert!(!book.expire(5_000));
+        assert_eq!(Vec::from_iter(book.leaving.keys()), [&NodeId(3)]);
+        assert!(!book.expire(5_000) && !book.has_introduced());
         book.disconnect_leaving_at(7_000);
         assert!(!book.expire(6_999));
         assert_eq!(dialled(&book, &directory(2)), ["node-1", "node-2"]);

@@ -724,3 +724,38 @@ fn unreachable_member_does_not_count_for_a_safe_removal() {
     node.ask(1, remove(2));
     assert!(node.rejection(1).contains("of the 2 voters after this change, only 1"), "{}", node.rejection(1));
 }
+
+#[test]
+fn a_transfer_is_answered_once_its_outcome_is_known() {
+    let mut node = Node::leading(3);
+    node.ask(1, AdminRequest::TransferLeadership { to: Some(ME) });
+    assert!(node.responses[&1].is_ok() && !node.engine.raft().is_transferring());
+
+    node.ask(2, AdminRequest::TransferLeadership { to: Some(OTHER) });
+    node.pass(1_000, &[2]);
+    assert!(node.engine.raft().is_transferring() && !node.responses.contains_key(&2));
+
+    node.hears_in(Term(9), 3, Body::Heartbeat { commit: Index(0), context: 0 });
+    assert!(node.responses[&2].is_ok());
+}
+
+#[test]
+fn a_learner_with_a_damaged_store_is_promoted_only_after_its_repair() {
+    let mut node = Node::leading(3);
+    node.ask(1, add(4, 3));
+    node.give(Event::Connected(NodeId(4)));
+
+    for repair_index in [Some(Index(1_000)), None] {
+        for _ in 0..30 {
+            let report = SelfReport {
+                repair_index,
+                disk: repair_index.map(|_| crate::status::Impairment::Behind),
+                ..SelfReport::default()
+            };
+            super::storage::introduces(&mut node, 4, false, None, report);
+            node.pass(100, &[2, 3, 4]);
+        }
+        assert_eq!(node.voters().contains(&4), repair_index.is_none());
+    }
+    assert!(!node.engine.directory.get(NodeId(4)).unwrap().promote);
+}

@@ -124,3 +124,32 @@ fn a_snapshot_that_opens_after_its_receiver_was_removed_or_its_sender_deposed_is
         assert!(matches!(effects[..], [Effect::DropSnapshot { to: OTHER }]), "{effects:?}");
     }
 }
+
+#[test]
+fn a_change_of_the_membership_keeps_the_snapshots_of_the_other_members() {
+    let mut node = Node::leading(5);
+    node.engine.begin_snapshot(OTHER);
+    node.ask(1, remove(5));
+    assert!(node.engine.snapshots_out.is_sending(OTHER));
+}
+
+#[test]
+fn a_snapshot_is_tracked_until_it_has_arrived_and_its_receiver_has_caught_up() {
+    let mut node = Node::leading(3);
+    let index = node.engine.raft().last_index();
+    node.engine.begin_snapshot(OTHER);
+    node.pass(300, &[2, 3]);
+    assert!(node.engine.snapshots_out.contains(OTHER), "it is on its way");
+
+    for id in 0..300 {
+        node.says(2, PeerMessage::Forward { id, command: Bytes::from_static(&[0; 9]) });
+    }
+    node.pass(2_000, &[2]);
+    node.give(Event::SnapshotSent { to: OTHER, index: Some(index) });
+    node.hears(3, Body::SnapshotInstalled { match_index: index });
+    node.pass(100, &[2]);
+    assert!(node.engine.snapshots_out.contains(OTHER), "its receiver lags");
+
+    node.pass(3_000, &[2, 3]);
+    assert!(node.engine.snapshots_out.is_empty());
+}

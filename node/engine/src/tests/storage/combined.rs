@@ -105,3 +105,35 @@ fn a_second_compaction_waits_until_the_first_is_applied() {
 
     assert_eq!([false, true, false].map(&mut entries_of_a_write), [2, 1, 2]);
 }
+
+#[test]
+fn a_new_leader_spares_the_history_of_an_undo_that_began_before_its_election() {
+    let mut node = Node::starting(3, with_headroom());
+    node.hints.held = Some(21);
+    stores(&mut node, KEYS, 10_000);
+
+    let mut node = node.takes_over(3);
+    measures(&mut node, SMALL);
+    writes(&mut node, &put());
+    assert_eq!(proposed_compaction(&node), Some(20));
+}
+
+#[test]
+fn a_member_that_waits_for_a_snapshot_lends_the_quorum_no_capacity() {
+    let shortfall = Some(crate::status::Shortfall { missing_bytes: 1, is_too_small: false });
+    for (space, is_sent_a_snapshot, capacity_bytes) in [
+        (sizes(LARGE), false, LARGE),
+        (sizes(LARGE), true, SMALL),
+        (SpaceReport { has_discarded_store: true, ..sizes(LARGE) }, false, SMALL),
+        (SpaceReport { shortfall, ..sizes(LARGE) }, false, SMALL),
+    ] {
+        let mut node = leading_with_follower(SMALL);
+        if is_sent_a_snapshot {
+            node.engine.begin_snapshot(LEADER);
+        }
+
+        let state = StateReport { space: Some(space), ..StateReport::default() };
+        introduces(&mut node, 2, false, Some(state), SelfReport::default());
+        assert_eq!(node.engine.status().space.unwrap().capacity_bytes, capacity_bytes, "{space:?}");
+    }
+}

@@ -104,3 +104,35 @@ fn a_running_undo_keeps_the_history_that_it_needs() {
     assert_eq!(writes(&mut node, &Command { provenance, ..put() }), None);
     assert_eq!(proposed_compaction(&node), Some(20));
 }
+
+/// The target is 9,000 bytes, and a sixteenth of it may be unflushed.
+#[test]
+fn the_store_is_flushed_before_its_changes_outgrow_the_target_or_the_free_space() {
+    for (free_bytes, limit_bytes) in [(LARGE, 562), (1_600, 200)] {
+        for (unflushed_bytes, is_flushing) in
+            [(limit_bytes, false), (limit_bytes + 1, false), (limit_bytes + 1, true)]
+        {
+            let mut node = leading_with_follower(SMALL);
+            node.give(Event::Space(Space { free_bytes, ..disk(0, LARGE) }));
+            node.flushes = 0;
+
+            let history = HistorySize { unflushed_bytes, is_flushing, ..node.hints.history.clone() };
+            has_history(&mut node, history);
+            let is_due = unflushed_bytes > limit_bytes && !is_flushing;
+            assert_eq!(node.flushes > 0, is_due, "{unflushed_bytes} of {free_bytes} bytes");
+        }
+    }
+}
+
+#[test]
+fn a_compaction_is_flushed_if_the_files_take_more_than_half_of_the_target() {
+    for (store_bytes, compacted, is_flushed) in [(4_501, 1, true), (4_500, 1, false), (4_501, 0, false)] {
+        let mut node = leading_with_follower(SMALL);
+        node.give(Event::Space(disk(LARGE, store_bytes)));
+        node.flushes = 0;
+
+        let history = HistorySize { compacted, ..node.hints.history.clone() };
+        has_history(&mut node, history);
+        assert_eq!(node.flushes > 0, is_flushed, "{store_bytes} bytes, compacted to {compacted}");
+    }
+}

@@ -83,7 +83,7 @@ fn reports(node: &mut Node, id: u64, capacity_bytes: u64) {
     introduces(node, id, capacity_bytes <= KEYS, Some(state), SelfReport::default());
 }
 
-fn introduces(
+pub(super) fn introduces(
     node: &mut Node,
     id: u64,
     is_low_on_disk: bool,
