@@ -38,7 +38,7 @@ async fn every_member_knows_of_a_token_that_another_has_seen_also_after_a_restar
         notes 2 $(cat other) | grep -c web || true
 
         # The advice ends the note.
-        grep -E '^ +balsa token' status | sed 's/balsa/$balsa/; s/8s/90d/' >advice; wc -l <advice; . advice >&2
+        grep -E '^ +balsa token' status | sed 's/balsa/$balsa/; s/ttl 8s/ttl 90d/' >advice; wc -l <advice; . advice >&2
         await "get 2 /metrics | grep -x 'balsa_credentials_expiring{kind=\"token\"} 0'""#;
     assert_eq!(sh(&cluster, &keys, script).await?, "0\n0\n2\n");
 
