@@ -137,3 +137,48 @@ fn a_member_that_waits_for_a_snapshot_lends_the_quorum_no_capacity() {
         assert_eq!(node.engine.status().space.unwrap().capacity_bytes, capacity_bytes, "{space:?}");
     }
 }
+
+/// The store's hold outlasts an undo, so it counts only while there is space.
+#[test]
+fn kept_history_is_trimmed_only_below_an_undo_that_holds_it() {
+    for (history_bytes, revision, is_trimmed) in
+        [(4_000, 20, true), (4_000, 21, false), (0, 21, false), (4_100, 21, true)]
+    {
+        let mut node = leading_with_follower(SMALL);
+        let before = node.engine.raft().last_index();
+        node.hints.held = Some(21);
+        node.hints.trim = Some(balsa_store::command::CompactKept { id: 1, revision });
+
+        stores(&mut node, KEYS, history_bytes);
+        assert_eq!(
+            node.engine.raft().last_index() > before,
+            is_trimmed,
+            "{history_bytes} bytes, up to {revision}"
+        );
+    }
+}
+
+/// A member's disk has room for only two more writes, and it lags.
+#[test]
+fn heavy_writers_wait_for_a_lagging_member_only_while_it_acknowledges_entries() {
+    for is_advancing in [true, false] {
+        let mut node = leading(EngineConfig { disk_headroom_bytes: 10 * HEADROOM, ..config() });
+        let room_bytes = 2 * command::encode(&put_by("a")).len() as u64;
+        let space = Some(SpaceReport { room_bytes, has_discarded_store: true, ..sizes(LARGE) });
+        reports(&mut node, 2, LARGE);
+        introduces(
+            &mut node,
+            3,
+            false,
+            Some(StateReport { space, ..Default::default() }),
+            SelfReport::default(),
+        );
+
+        writes(&mut node, &delete());
+        node.all_respond(if is_advancing { &[2, 3] } else { &[2] });
+        node.give(Event::Space(disk(LARGE, KEYS)));
+
+        let accepted = (0..6).filter(|_| writes(&mut node, &put_by("a")).is_none()).count();
+        assert_eq!(accepted, if is_advancing { 3 } else { 6 });
+    }
+}
