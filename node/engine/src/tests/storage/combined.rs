@@ -182,3 +182,15 @@ fn heavy_writers_wait_for_a_lagging_member_only_while_it_acknowledges_entries() 
         assert_eq!(accepted, if is_advancing { 3 } else { 6 });
     }
 }
+
+#[test]
+fn a_full_store_keeps_history_of_unknown_size_for_a_running_undo() {
+    let mut node = leading(EngineConfig { quota_bytes: KEYS, ..with_headroom() });
+    let period = Period { last_revision: 100, reclaimable_bytes: 50, ..Period::default() };
+    let history =
+        HistorySize { revision: 100, periods: [period].into(), key_bytes: KEYS, ..HistorySize::default() };
+    has_history(&mut node, history);
+
+    assert!(full_reason(&mut node, &undo_by("a", 21)).is_some());
+    assert_eq!(proposed_compaction(&node), None);
+}

@@ -1,6 +1,7 @@
 //! When the leader drops history, and how much of it.
 
 use super::*;
+use crate::log_release::retention::Retention;
 use balsa_store::command::Provenance;
 
 /// With its margin of a tenth, this disk holds the keys and 4,000 bytes of history.
@@ -135,4 +136,33 @@ fn a_compaction_is_flushed_if_the_files_take_more_than_half_of_the_target() {
         has_history(&mut node, history);
         assert_eq!(node.flushes > 0, is_flushed, "{store_bytes} bytes, compacted to {compacted}");
     }
+}
+
+#[test]
+fn a_store_above_its_target_is_flushed_every_five_seconds_while_it_has_changes() {
+    for (history_bytes, has_changes, flushes) in
+        [(4_100, true, [1, 1, 2]), (4_100, false, [0; 3]), (4_000, true, [0; 3])]
+    {
+        let mut node = leading_with_follower(SMALL);
+        stores(&mut node, KEYS, history_bytes);
+        let applied = node.engine.raft().applied_index();
+        node.engine.retention = Retention::new(if has_changes { applied.prev() } else { applied });
+        node.flushes = 0;
+
+        let flushes_until = |now_ms| {
+            node.now_ms = now_ms;
+            node.all_respond(&[2, 3]);
+            measures(&mut node, LARGE);
+            node.flushes
+        };
+        assert_eq!([100, 5_099, 5_100].map(flushes_until), flushes, "{history_bytes} bytes, {has_changes}");
+    }
+}
+
+#[test]
+fn an_idle_store_keeps_its_history_although_the_quorum_is_short_of_space() {
+    let mut node = leading_with_follower(SMALL);
+    reports(&mut node, 2, SMALL);
+    measures(&mut node, LARGE);
+    assert_eq!(proposed_compaction(&node), None);
 }
