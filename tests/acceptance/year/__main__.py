@@ -27,25 +27,29 @@ QUICK_MINUTES = 3
 TOKEN_SECONDS_MIN = 60
 
 
+def absolute_path(text):
+    return Path(text).resolve()
+
+
 def parse_arguments():
     parser = argparse.ArgumentParser(prog="tests/run year", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--quick", action="store_true", help=f"live the year in about {QUICK_MINUTES} minutes, with each event once")
     parser.add_argument("--minutes", type=float, default=30, help="the length of the year [default: 30]")
     parser.add_argument("--seed", type=int, default=1, help="draws the events; odd seeds give the clients their own threads")
     parser.add_argument("--only", metavar="EVENT", nargs="+", help="draw only these events")
-    parser.add_argument("--binaries", type=Path, required=True, help="the directory with balsa and balsa-node")
-    parser.add_argument("--previous", type=Path, required=True, help="the same for the release that the cluster starts on")
+    parser.add_argument("--binaries", type=absolute_path, required=True, help="the directory with balsa and balsa-node")
+    parser.add_argument("--previous", type=absolute_path, required=True, help="the same for the release that the cluster starts on")
     return parser.parse_args()
 
 
 def live(world, arguments):
     certificates = Certificates(world)
     machines = Machines(world, client_threads=2 * (arguments.seed % 2))
-    machines.bootstrap(arguments.previous.resolve())
+    machines.bootstrap(arguments.previous)
 
     applications = Applications(world, token_seconds=max(TOKEN_SECONDS_MIN, round(world.seconds / 4)))
     operator = Operator(world, machines, certificates, applications)
-    events = Events(world, machines, operator, random.Random(arguments.seed), arguments.previous.resolve())
+    events = Events(world, machines, operator, random.Random(arguments.seed), arguments.previous)
     events.set_up()
     applications.start()
     world.thread(operator.watch)
@@ -67,7 +71,7 @@ def live(world, arguments):
 def main():
     arguments = parse_arguments()
     root = Path(tempfile.mkdtemp(prefix="balsa-year-", dir="/var/tmp"))
-    world = World(root, arguments.binaries.resolve(), 60 * (QUICK_MINUTES if arguments.quick else arguments.minutes))
+    world = World(root, arguments.binaries, 60 * (QUICK_MINUTES if arguments.quick else arguments.minutes))
     try:
         verdict = f"PASS seed {arguments.seed}: {live(world, arguments)}"
     except Failure as failure:
