@@ -1,9 +1,9 @@
 //! Log compaction: releases the entries that the store has flushed, and archives those that a snapshot's
 //! receiver still needs.
 //!
-//! [`Retention`](crate::log_release::retention::Retention) decides how much of the log this node no longer needs itself.
+//! [`Retention`](retention::Retention) decides how much of the log this node no longer needs itself.
 //! The leader also [keeps entries for its live peers](crate::snapshots), in memory or in the
-//! [archive](crate::log_release::archive).
+//! [archive].
 //!
 //! Every sync takes a whole disk block, however small its entries are, so all limits count the log's files too.
 

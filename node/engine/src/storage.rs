@@ -1,16 +1,16 @@
 //! Disk space: the leader keeps the store within the members' volumes and the quota.
 //!
-//! Each member [measures its disk](disk), and reports the *capacity* that it leaves for the store. The rule
+//! Each member measures its `disk`, and reports the *capacity* that it leaves for the store. The rule
 //! compares that with the store's logical size, which a compaction lowers at once:
-//! - A write that finds the store above its [target](budget) makes the leader drop the oldest history, except
-//!   that of running [undos]. So does a member that needs the room to catch up.
+//! - A write that finds the store above its target (`budget`) makes the leader drop the oldest history, except
+//!   that of running `undos`. So does a member that needs the room to catch up.
 //! - Writes that need space (`command::needs_space`) are rejected once the keys alone fill the capacity of a
 //!   quorum. All others use the headroom.
 //! - The files shrink some seconds after a compaction. If writers outrun that, the heavy ones are
-//!   [throttle]d.
+//!   throttled (`throttle`).
 //!
-//! A member for which a snapshot does not fit [deletes its outdated store](catch_up), and the log has
-//! [its own limit](crate::log_release). All of this only chooses proposals, so members need not agree on it.
+//! A member for which a snapshot does not fit deletes its outdated store (`catch_up`), and the log has
+//! its own limit (`log_release`). All of this only chooses proposals, so members need not agree on it.
 
 mod budget;
 mod catch_up;

@@ -1,10 +1,10 @@
-//! Clusters on small, unequal volumes, checked for what their operator expects ([`expectations`]).
+//! Clusters on small, unequal volumes, checked for what their operator expects (`expectations`).
 //!
 //! A run is a series of episodes. In each, one member may leave or return, data may be set aside on a volume,
 //! and a heavy writer may add, overwrite or delete keys. A light writer and a deleter run throughout, except
 //! in idle episodes.
 //!
-//! The settings are the defaults, scaled so that a [`UNIT`] stands for a MiB.
+//! The settings are the defaults, scaled so that a `UNIT` stands for a MiB.
 
 mod expectations;
 
