@@ -84,6 +84,10 @@ security:
   tlsSecret: ""
   # -- Name of a ConfigMap whose `ca.crt` holds the CA certificates for client certificate authentication (mTLS) on the etcd API
   clientCA: ""
+  # -- OpenID Connect providers whose tokens authenticate people and CI jobs, by name. Each has `url` and `audience`, and
+  # optionally `nameClaim`, `groupsClaim`, `clientId`, `ca` (PEM text) and `keys` (a JWK set as text). A change restarts the
+  # members
+  issuers: {}
   # -- RBAC roles by name, in the format of the HTTP API. The nodes create, update and delete these roles within
   # seconds, without a restart. The role `admin` keeps its members if you remove it here
   roles: {}

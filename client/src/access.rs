@@ -4,9 +4,11 @@ use crate::client::{Client, with_json};
 use crate::error::{ReadError, WriteError};
 use crate::transport::{Request, Retry, parse, plain, text};
 use balsa_wire::access::{
-    NewToken, PutRole, RoleDeleted, RoleState, Roles, TokenList, TokenMade, Tokens, TokensRevoked, Whoami,
+    CallerDescription, NewToken, PutRole, RoleDeleted, RoleState, Roles, TokenList, TokenMade, Tokens,
+    TokensRevoked, Whoami,
 };
 use balsa_wire::duration::format_ms;
+use balsa_wire::issuers::Issuers;
 use balsa_wire::percent::encode_segment;
 use balsa_wire::principals::{Principal, Principals};
 use balsa_wire::secrets::id_of;
@@ -23,6 +25,16 @@ impl Client {
     /// Returns the principal that this client is authenticated as, and its permissions.
     pub async fn whoami(&self) -> Result<Whoami, ReadError> {
         self.read("/v1/whoami".to_owned()).await
+    }
+
+    /// Describes this client's principal like [`Client::whoami`], with the groups that its token names.
+    pub async fn whoami_with_groups(&self) -> Result<CallerDescription, ReadError> {
+        self.read("/v1/whoami".to_owned()).await
+    }
+
+    /// Lists the identity providers whose tokens the cluster accepts.
+    pub async fn issuers(&self) -> Result<Issuers, ReadError> {
+        self.read("/v1/issuers".to_owned()).await
     }
 
     /// Lists every name that has a credential, a role or a lease, with its permissions.

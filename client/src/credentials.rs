@@ -14,6 +14,7 @@ use std::fs;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -33,7 +34,11 @@ pub(crate) struct Defaults {
     /// Applies unless a variable gives a token.
     pub(crate) token_file: Option<String>,
     pub(crate) expected_cluster: Option<ExpectedCluster>,
+    pub(crate) renew: Option<Renew>,
 }
+
+/// Replaces the token in a file if it belongs to a login and is due. The error says why that has failed.
+pub(crate) type Renew = fn(PathBuf) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 /// The source of a client's bearer token.
 #[derive(Debug, Default)]
@@ -114,7 +119,11 @@ impl Token {
         if !may_send_token(endpoint, is_encrypted) {
             return None;
         }
+        self.current()
+    }
 
+    /// Returns the token, which a file may have replaced since the last call.
+    pub(crate) fn current(&self) -> Option<String> {
         match self {
             Token::None => None,
             Token::Given(token) => Some(token.clone()),
@@ -136,6 +145,14 @@ impl Token {
             problem.detail += &format!(
                 ". This client has a token, but does not send it to another machine in the clear: use https://{endpoint}"
             );
+        }
+    }
+
+    /// Renews the token after a 401, if it is from `balsa login`.
+    pub(crate) async fn renew(&self) -> Result<(), String> {
+        match (self, DEFAULTS.get().and_then(|defaults| defaults.renew)) {
+            (Token::File(path, _), Some(renew)) => renew(path.clone()).await,
+            _ => Ok(()),
         }
     }
 

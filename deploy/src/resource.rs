@@ -215,6 +215,10 @@ pub struct Security {
     #[serde(rename = "clientCA")]
     #[schemars(schema_with = "rules::object_name")]
     pub client_ca: String,
+    /// OpenID Connect providers by name, each with `url` and `audience`, and optionally `nameClaim`, `groupsClaim`, `clientId`, `ca` and `keys`.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schemars(schema_with = "rules::any_object")]
+    pub issuers: Map<String, Value>,
     /// RBAC roles by name, in the format of the HTTP API. A change takes effect within seconds, and restarts nothing.
     #[schemars(schema_with = "rules::any_object")]
     pub roles: Map<String, Value>,

@@ -15,6 +15,7 @@ use balsa_backup::{Location, Retention};
 use balsa_engine::status::ClusterId;
 use balsa_store::command::Role;
 use balsa_wire::address::{PEER_PORT, host_and_port, with_port};
+use balsa_wire::issuers::IssuerSettings;
 use clap::{Args, ValueEnum};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -217,6 +218,10 @@ settings! {
         /// all nodes. If it includes the role `anonymous`, a new cluster starts with authentication enabled.
         /// In a StatefulSet, the leader follows its annotation `balsa.kv/roles` instead, if there is one
         roles: Roles, "BALSA_ROLES", "JSON";
+        /// OpenID Connect providers whose tokens authenticate callers, as a JSON object that maps a name to
+        /// `url`, `audience` and optionally `name_claim`, `groups_claim`, `ca`, `keys` and `client_id`. Use
+        /// the same value on all nodes. Requires a cluster key
+        issuers: Issuers, "BALSA_ISSUERS", "JSON";
         /// PEM file with CA certificates for client certificate authentication on the etcd API. A client is
         /// authenticated as the common name (CN) of its certificate. The file is reloaded when it changes.
         /// Requires a cluster key
@@ -402,7 +407,7 @@ settings! {
         /// Highest feature level (version of the replicated commands) that this node accepts. A new cluster
         /// starts at the highest level that all members accept, and an existing one raises its level when a
         /// write first needs it, or with `balsa feature-level`. After that, members cannot be downgraded to a
-        /// build without that level. Set a lower value to keep a downgrade possible [default: 8]
+        /// build without that level. Set a lower value to keep a downgrade possible [default: 9]
         feature_level: u32 = balsa_store::FEATURE_LEVEL, "BALSA_FEATURE_LEVEL", "N";
     }
 
@@ -452,6 +457,10 @@ impl FromStr for Roles {
         Ok(Roles(declared.into_iter().map(|(name, role)| (name, roles::stored(role))).collect()))
     }
 }
+
+/// The token issuers in the `issuers` setting, by name.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Issuers(pub BTreeMap<String, IssuerSettings>);
 
 /// The member slot and peer address of each initial member, ordered by slot. [`Config::complete`] adds
 /// missing ports.

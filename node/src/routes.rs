@@ -66,6 +66,7 @@ routes! {
     TransferLeadership "/v1/cluster/transfer-leadership" "POST" Changes,
     FeatureLevel "/v1/cluster/feature-level" "POST" Changes,
     Whoami "/v1/whoami" "GET, HEAD" Denials,
+    Issuers "/v1/issuers" "GET, HEAD" Denials,
     Principals "/v1/principals" "GET, HEAD" Denials,
     Roles "/v1/roles" "GET, HEAD" Denials,
     Role "/v1/roles/{name}" "GET, HEAD, PUT, DELETE" Changes,
@@ -140,7 +141,7 @@ impl Route {
             | Route::Ui
             | Route::Root
             | Route::Nothing => Access::Public,
-            Route::Whoami => Access::Authenticated,
+            Route::Whoami | Route::Issuers => Access::Authenticated,
             _ => Access::AnyPermission,
         }
     }

@@ -183,6 +183,8 @@ spec:
                   rule: '!(''kubernetes_key'' in self)'
                 - message: 'kubernetes_audience cannot be set here: the operator derives it from the other fields'
                   rule: '!(''kubernetes_audience'' in self)'
+                - message: 'issuers cannot be set here: the operator derives it from the other fields'
+                  rule: '!(''issuers'' in self)'
                 - message: 'roles cannot be set here: the operator derives it from the other fields'
                   rule: '!(''roles'' in self)'
                 - message: 'local_access cannot be set here: the operator derives it from the other fields'
@@ -492,6 +494,10 @@ spec:
                     default: false
                     description: Require clients to authenticate.
                     type: boolean
+                  issuers:
+                    description: OpenID Connect providers by name, each with `url` and `audience`, and optionally `nameClaim`, `groupsClaim`, `clientId`, `ca` and `keys`.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   keySecret:
                     default: ''
                     description: Existing Secret that holds the cluster key as `cluster.key`. If empty, the nodes generate a key.

@@ -59,7 +59,7 @@ schema knows only which values there are, and of which kind. */}}
 {{- end -}}
 {{- end -}}
 
-{{- range $setting := list "cluster_key" "kubernetes_key" "kubernetes_audience" "roles" "local_access" "plain_tokens" -}}
+{{- range $setting := list "cluster_key" "kubernetes_key" "kubernetes_audience" "issuers" "roles" "local_access" "plain_tokens" -}}
 {{- range $given, $value := $.Values.config -}}
 {{- if eq (include "balsa.variable" $given) (include "balsa.variable" $setting) -}}
 {{- fail (printf "config.%s cannot be set: use the values under security" $given) -}}

@@ -94,6 +94,10 @@ containers:
       - name: BALSA_ETCD_CLIENT_CA
         value: /etc/balsa/tls/ca.crt
       {{- end }}
+      {{- with .issuers }}
+      - name: BALSA_ISSUERS
+        value: {{ toJson . | quote }}
+      {{- end }}
       {{- with include "balsa.rolesVariable" $ }}
       - name: BALSA_ROLES
         value: {{ . | quote }}

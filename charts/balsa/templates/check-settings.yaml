@@ -11,7 +11,7 @@ released image has that command, so an upgrade back to an older image is checked
 {{- if $live }}
 {{- $isNeeded = or (include "balsa.rollout" . | fromJson) (ne (include "balsa.roles" .) (dig "metadata" "annotations" "balsa.kv/roles" "{}" $live)) }}
 {{- else if and .Release.IsInstall (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}
-{{- $isNeeded = and (ne (include "balsa.replicas" .) "0") (or (omit (.Values.config | default dict) "log_format") (.Values.security).roles) }}
+{{- $isNeeded = and (ne (include "balsa.replicas" .) "0") (or (omit (.Values.config | default dict) "log_format") (.Values.security).roles (.Values.security).issuers) }}
 {{- end }}
 {{- /* A failed installation leaves its StatefulSet, so a second attempt seems to change nothing. It also leaves this hook's Pod,
 whose flags name the settings that have never passed. */}}

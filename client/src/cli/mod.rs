@@ -132,7 +132,8 @@ async fn report_error(output: &Output, error: &CliError, endpoints: &str, is_sta
         error.problem().is_some_and(|problem| problem.code_text() == "credentials_required");
     if lacks_credentials {
         output.note(
-            "to authenticate, set BALSA_TOKEN to a token, or BALSA_TOKEN_FILE to a file that contains one",
+            "to authenticate, set BALSA_TOKEN to a token, or BALSA_TOKEN_FILE to a file that contains one; with an identity \
+             provider, run `balsa login`",
         );
     } else if error.suggests_outage() && output.stderr_is_terminal() {
         output.note(if is_status {

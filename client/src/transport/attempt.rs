@@ -205,7 +205,9 @@ impl Transport {
     ) -> Attempt {
         let status = response.status();
         let headers = std::mem::take(response.headers_mut());
+        let mut renewed = Ok(());
         if status.as_u16() == 401 {
+            renewed = self.token.renew().await;
             self.token.rejected();
         }
 
@@ -218,6 +220,9 @@ impl Transport {
         match serde_json::from_slice::<Problem>(&body) {
             Ok(mut problem) if is_problem => {
                 self.token.explain(&mut problem, endpoint, self.connections.is_encrypted);
+                if let Err(why) = renewed {
+                    problem.detail += &format!(". {why}");
+                }
                 Attempt::Problem(Box::new(problem))
             }
             _ => {

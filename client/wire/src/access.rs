@@ -183,6 +183,27 @@ pub struct Whoami {
     pub remaining_ms: Option<u64>,
 }
 
+/// The field of `GET /v1/whoami` that [`Whoami`] omits.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct CallerGroups {
+    /// The groups in the token of an identity provider, written as members of a role.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
+}
+
+/// The response to `GET /v1/whoami`, with the groups that [`Whoami`] omits.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CallerDescription {
+    /// The caller's name and permissions.
+    #[serde(flatten)]
+    pub whoami: Whoami,
+    /// The caller's groups.
+    #[serde(flatten)]
+    pub groups: CallerGroups,
+}
+
 /// The cluster's security settings: the `security` field of `GET /v1/cluster`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -9,7 +9,7 @@ const PREFIX: &str = "BALSA_";
 
 /// The environment variable names of all settings, without the `BALSA_` prefix: first the node's, then the
 /// CLI's. A test in the node compares its settings with this list.
-const KNOWN: [&str; 87] = [
+const KNOWN: [&str; 88] = [
     "ADVERTISE",
     "ALLOWED_ORIGINS",
     "BACKUP_BYTES_PER_SECOND",
@@ -48,6 +48,7 @@ const KNOWN: [&str; 87] = [
     "HISTORY_REVISIONS",
     "IDLE_TIMEOUT_MS",
     "INITIAL_PEERS",
+    "ISSUERS",
     "JOIN",
     "KEY_BYTES_MAX",
     "KUBERNETES_ACCOUNT",

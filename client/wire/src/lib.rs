@@ -9,6 +9,7 @@
 //! - [`leases`]: leases and locks
 //! - [`access`]: authentication and role-based access control (RBAC)
 //! - [`roles`]: validation of roles
+//! - [`issuers`]: the identity providers whose tokens a cluster accepts
 //! - [`prefixes`]: quotas and kept history
 //! - [`history`]: compaction and watch events
 //! - [`revisions`]: sets of revisions
@@ -42,6 +43,7 @@ pub mod duration;
 pub mod environment;
 pub mod header;
 pub mod history;
+pub mod issuers;
 pub mod kv;
 pub mod leases;
 pub mod percent;

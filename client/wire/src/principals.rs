@@ -23,9 +23,11 @@ pub enum CredentialKind {
     Password,
     /// Any client certificate with this common name, or any at all if they share one principal.
     Certificate,
+    /// A token of an identity provider.
+    Issuer = 8,
     /// A kind that this build does not know.
     #[serde(other)]
-    Other,
+    Other = 7,
 }
 
 /// A name that has a credential, a role or a lease.
@@ -33,7 +35,7 @@ pub enum CredentialKind {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Principal {
-    /// The name, or a pattern of service accounts.
+    /// The name, a pattern of names, or a group.
     pub name: String,
     /// The ways to authenticate as it at the responding node. There are none for a name that only roles or leases mention.
     pub credentials: Vec<CredentialKind>,

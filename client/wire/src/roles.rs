@@ -2,6 +2,7 @@
 //! roles.
 
 use crate::access::{END_OF_KEY, PutRole, Right, Rule};
+use crate::issuers::{self, CLAIM_BYTES_MAX};
 use std::collections::BTreeMap;
 
 /// Maximum length of a user or role name, in bytes.
@@ -47,18 +48,46 @@ pub fn check_name(what: &str, name: &str) -> Result<(), String> {
     ))
 }
 
-/// Validates an entry of a role's `members`: a user name, or `kubernetes:NAMESPACE/ACCOUNT`.
-fn check_member(name: &str) -> Result<(), String> {
-    let Some(account) = name.strip_prefix("kubernetes:") else {
-        return match name {
-            "anonymous" => Err(
-                "`members` has `anonymous`; put the permissions for all clients into the role `anonymous`"
-                    .into(),
-            ),
-            _ => check_name("a member", name),
-        };
-    };
+/// Returns the token issuer that a role's member refers to.
+pub fn issuer_of(member: &str) -> Option<&str> {
+    let (issuer, _) = member.strip_prefix("group:").unwrap_or(member).split_once(':')?;
+    (issuer != "kubernetes").then_some(issuer)
+}
 
+/// Validates an entry of a role's `members`.
+fn check_member(name: &str) -> Result<(), String> {
+    match name.split_once(':') {
+        None if name == "anonymous" => {
+            Err("`members` has `anonymous`; put the permissions for all clients into the role `anonymous`"
+                .into())
+        }
+        None => check_name("a member", name),
+        Some(("kubernetes", account)) => check_account(name, account),
+        Some(("group", group)) => match group.split_once(':') {
+            Some((issuer, group)) if !group.contains('*') => check_issued(name, issuer, group),
+            _ => Err(format!("a member is `{name}`; a group is group:ISSUER:GROUP, without any *")),
+        },
+        Some((_, caller)) if caller.strip_suffix('*').unwrap_or(caller).contains('*') => Err(format!(
+            "a member is `{name}`; * can only be at the end, where it stands for the rest of a name"
+        )),
+        Some((issuer, caller)) => check_issued(name, issuer, caller),
+    }
+}
+
+/// Validates the member `name`, which is a caller or a group that `issuer` calls `claim`.
+fn check_issued(name: &str, issuer: &str, claim: &str) -> Result<(), String> {
+    issuers::check_name(issuer).map_err(|why| format!("a member is `{name}`; {why}"))?;
+    if issuers::is_usable_claim(claim) && claim.trim() == claim {
+        return Ok(());
+    }
+    Err(format!(
+        "a member is `{name}`; the part after `{issuer}:` must have 1 to {CLAIM_BYTES_MAX} bytes, no control characters, and no \
+         space at either end"
+    ))
+}
+
+/// Validates the member `name`, which is the service account `account`.
+fn check_account(name: &str, account: &str) -> Result<(), String> {
     let is_part = |part: &str| part == "*" || check_name("", part).is_ok();
     match account.split_once('/') {
         Some((namespace, account)) if is_part(namespace) && is_part(account) => Ok(()),

@@ -211,9 +211,17 @@ impl Installation<'_> {
             ("BALSA_PLAIN_TOKENS", Some(&security.plain_tokens.to_string())),
             ("BALSA_TLS", given(&security.tls_secret).and(Some("/etc/balsa/tls"))),
             ("BALSA_ETCD_CLIENT_CA", given(&security.client_ca).and(Some("/etc/balsa/tls/ca.crt"))),
+            ("BALSA_ISSUERS", self.issuers_variable().as_deref()),
             ("BALSA_ROLES", self.roles_variable(image).as_deref()),
         ]));
         env
+    }
+
+    /// Returns the value of `BALSA_ISSUERS`, with its fields in the order in which Helm writes them.
+    fn issuers_variable(&self) -> Option<String> {
+        let mut issuers = serde_json::json!(self.spec.security.issuers);
+        issuers.sort_all_objects();
+        (!self.spec.security.issuers.is_empty()).then(|| issuers.to_string())
     }
 
     fn backup_variables(&self) -> Vec<EnvVar> {

@@ -22,6 +22,8 @@ impl Accepted {
         snapshot.valid_roles()?;
         balsa_wire::prefixes::parse(&json!(spec.security.prefixes).to_string())
             .map_err(|why| Failure(format!("security.prefixes: {why}")))?;
+        balsa_wire::issuers::parse(&json!(spec.security.issuers).to_string())
+            .map_err(|why| Failure(format!("security.issuers: {why}")))?;
         let mut template = installation.pod_template()?;
         installation.check_supporting()?;
         reject_missing_secret(snapshot)?;

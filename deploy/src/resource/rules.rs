@@ -20,6 +20,7 @@ pub(crate) const RESERVED_SETTINGS: &[&str] = &[
     "cluster_key",
     "kubernetes_key",
     "kubernetes_audience",
+    "issuers",
     "roles",
     "local_access",
     "plain_tokens",

@@ -7,7 +7,7 @@
 //!
 //! A write that needs a higher level waits while the raise is still possible, and is rejected as soon as a
 //! member is known not to support it. An upgraded cluster that uses no new feature can therefore always roll
-//! back to an older build. Beyond [`LAST_AUTOMATIC_LEVEL`], only an explicit request raises the level.
+//! back to an older build. Beyond [`LAST_AUTOMATIC_LEVEL`], only an administrator raises the level.
 
 mod raise;
 
@@ -87,7 +87,7 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn hold_for_level(&mut self, write: PendingWrite<T>) -> Option<PendingWrite<T>> {
         let needed = command::level_of(write.command());
         let mut held_by = self.held_by(|reported| reported.is_some_and(|level| level < needed));
-        if held_by.is_empty() && needed > LAST_AUTOMATIC_LEVEL && !command::is_level_request(write.command())
+        if held_by.is_empty() && needed > LAST_AUTOMATIC_LEVEL && !command::may_raise_level(write.command())
         {
             held_by = format!("an administrator must run `balsa feature-level {needed}`");
         }

@@ -223,6 +223,9 @@ impl Config {
             || "it needs etcd_client_ca, too".into(),
         )?;
 
+        require(self.issuers.is_none() || has_key, "issuers", "set", || {
+            "tokens need TLS; set cluster_key".into()
+        })?;
         require(self.roles.is_none() || has_key, "roles", "set", || {
             "roles need a cluster key; set cluster_key".into()
         })

@@ -4,7 +4,7 @@
 //! number is in the unit that ends the setting's name, and a number with its own unit (`5s`, `16MiB`) is
 //! converted. An ambiguous value such as `16M` is rejected with an error that gives both interpretations.
 
-use super::{InitialPeers, LogFormat, Roles};
+use super::{InitialPeers, Issuers, LogFormat, Roles};
 use crate::origins::AllowedOrigins;
 use balsa_backup::{Location, Retention, parse_cluster};
 use balsa_engine::status::ClusterId;
@@ -90,6 +90,12 @@ impl Value for AllowedOrigins {
 impl Value for Roles {
     fn read(_: &str, text: &OsStr) -> Result<Roles, String> {
         given(text)?.parse()
+    }
+}
+
+impl Value for Issuers {
+    fn read(_: &str, text: &OsStr) -> Result<Issuers, String> {
+        balsa_wire::issuers::parse(given(text)?).map(Issuers)
     }
 }
 

@@ -62,7 +62,9 @@ function App() {
   const [user, setUser] = useState('');
   useEffect(() => {
     setUser('');
-    if (hasToken() && !needsToken) ask('v1/whoami', { quiet: true }).then(answer => setUser(JSON.parse(answer.text).name ?? '')).catch(() => {});
+    // Without a token in this tab, a proxy may still have signed the user in.
+    const show = (/** @type {{ name?: string }} */ { name = '' }) => setUser(hasToken() || !['anonymous', 'local'].includes(name) ? name : '');
+    if (!needsToken) ask('v1/whoami', { quiet: true }).then(answer => show(JSON.parse(answer.text))).catch(() => {});
   }, [turn, needsToken, lostAt]);
   useEffect(() => {
     // After a lost connection, a port-forward may lead to another cluster. The Cluster view reads the name itself.

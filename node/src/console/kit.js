@@ -74,7 +74,7 @@ export function usePage() {
 
 /** @param {string} typed */
 export function setToken(typed) {
-  const token = typed.replace(/[^\x21-\x7e]/g, ''); // tokens pasted from chat tools may contain invisible characters
+  const token = typed.replace(/^\s*Bearer\s+/i, '').replace(/[^\x21-\x7e]/g, ''); // tokens pasted from chat tools may contain invisible characters
   if (token) sessionStorage.setItem(TOKEN, token);
   else sessionStorage.removeItem(TOKEN);
   setPage({ needsToken: '' });
@@ -91,6 +91,7 @@ export function signOut() {
 /** Explains why a token was rejected. @param {string} detail the node's message */
 function rejection(detail) {
   if (detail.includes('without TLS')) return 'Tokens work only over https://. Replace this token, because it was sent unencrypted.';
+  if (detail.includes('issuer')) return `This token was not accepted: ${detail}.`;
   return detail.includes('expired') ? 'Your token has expired.' : 'This token was not accepted. It may be incomplete, revoked, or for another cluster.';
 }
 
@@ -114,9 +115,11 @@ export async function send(target, { method = 'GET', headers = {}, body, signal 
   const all = { ...headers, 'X-Requested-With': 'console', ...token && { Authorization: `Bearer ${token}` } };
   const response = await fetch(`../${target}`, { method, headers: all, body, signal, cache: 'no-store' });
   if (response.status === 401) {
-    const why = await response.clone().json().then(problem => problem.detail, () => '');
+    const { code, detail } = await response.clone().json().catch(() => ({}));
+    // A proxy in front of the node may have added a token of its own.
+    const hadToken = token || code === 'credentials_invalid';
     // A late response to a request with an earlier token says nothing about the current one.
-    if (token === sessionStorage.getItem(TOKEN)) setPage({ needsToken: token ? rejection(why ?? '') : 'This cluster requires a token, which an administrator can create for you.' });
+    if (token === sessionStorage.getItem(TOKEN)) setPage({ needsToken: hadToken ? rejection(detail ?? '') : 'This cluster requires a token. After `balsa login`, `balsa token print` shows yours, or an administrator can create one.' });
   }
   return response;
 }

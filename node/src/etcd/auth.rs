@@ -61,6 +61,13 @@ pub(super) async fn authenticate(
                 ..EtcdError::plain(Code::FailedPrecondition, error)
             });
         }
+        // The cause concerns only the token, so it tells nothing about users.
+        Err(error @ Error::Access(AccessError::UnacceptableToken(_) | AccessError::ExpiredToken(_))) => {
+            return Err(EtcdError {
+                report: Box::new(error.report()),
+                ..EtcdError::plain(Code::InvalidArgument, error)
+            });
+        }
         Err(error) => Some(EtcdError::from(error)),
     };
 

@@ -189,8 +189,10 @@ impl From<Error> for EtcdError {
             | Error::NotAlive
             | Error::NotReady(_)
             | Error::Admin(AdminError::Busy)
-            | Error::Access(AccessError::Unverifiable(_))
+            | Error::Access(AccessError::Unverifiable { .. })
             | Error::Write(WriteError::FeatureLevel { .. }) => (Code::Unavailable, ""),
+            // etcd's own message would make the client log in again, which cannot help.
+            Error::Access(AccessError::UnacceptableToken(_)) => (Code::Unauthenticated, ""),
             Error::Access(_) => (Code::Unauthenticated, "invalid auth token"),
             Error::Admin(AdminError::Rejected(_) | AdminError::NoSuchMember(_)) | Error::DeclaredRole => {
                 (Code::FailedPrecondition, "")

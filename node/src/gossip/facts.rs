@@ -98,6 +98,16 @@ pub(crate) struct LevelRaise {
     pub(crate) origin: FeatureLevelOrigin,
 }
 
+/// The state of a token issuer at one member.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct IssuerFacts {
+    pub(crate) name: String,
+    /// A hash of the settings that all members must share.
+    pub(crate) fingerprint: u64,
+    /// Why the member cannot fetch the issuer's keys.
+    pub(crate) failure: Option<String>,
+}
+
 /// Whether a change must be sent and saved at once. A token in steady use has a major change once an hour.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Importance {
@@ -116,6 +126,8 @@ pub(crate) struct Facts {
     pub(crate) presented: BTreeMap<Dated, Moment>,
     /// The certificates in each member's settings, by its node ID, and when it loaded them.
     pub(crate) certificates: BTreeMap<u64, (Moment, Vec<Dated>)>,
+    /// The token issuers of each member, by its node ID, and when their state last changed.
+    pub(crate) issuers: BTreeMap<u64, (Moment, Vec<IssuerFacts>)>,
     pub(crate) level: Option<LevelRaise>,
 }
 
@@ -146,12 +158,8 @@ impl Facts {
             self.drop_excess_presented();
         }
 
-        for (node, new) in other.certificates {
-            if self.certificates.get(&node).is_none_or(|known| *known < new) {
-                self.certificates.insert(node, new);
-                is_major = true;
-            }
-        }
+        is_major |= merge_by_member(&mut self.certificates, other.certificates);
+        is_major |= merge_by_member(&mut self.issuers, other.issuers);
 
         // Several requests may have waited for one raise, and the first has caused it.
         let rank = |raise: &Option<LevelRaise>| raise.as_ref().map(|it| (it.level, Reverse(it.cluster_ms)));
@@ -180,7 +188,10 @@ impl Facts {
         self.presented.retain(|credential, used| {
             now.unix_ms.saturating_sub(used.unix_ms) < PRESENTED_RETENTION_MS.min(credential.lifetime_ms())
         });
-        self.certificates.retain(|node, _| status.members.iter().any(|member| member.id.0 == *node));
+
+        let is_member = |node: &u64| status.members.iter().any(|member| member.id.0 == *node);
+        self.certificates.retain(|node, _| is_member(node));
+        self.issuers.retain(|node, _| is_member(node));
     }
 
     /// Splits the facts into parts that each fit in one message. Returns none if there are no facts.
@@ -196,6 +207,18 @@ impl Facts {
 
     pub(crate) fn certificates_of(&self, node: u64) -> &[Dated] {
         self.certificates.get(&node).map_or(&[], |(_, certificates)| certificates)
+    }
+
+    /// Returns the issuers of the members for which they are known. A release before 0.7 has none.
+    pub(crate) fn issuers_by_slot(&self, status: &Status) -> BTreeMap<u32, Vec<IssuerFacts>> {
+        let issuers_of = |member: &MemberStatus| {
+            if may_gossip(member) {
+                Some(self.issuers.get(&member.id.0)?.1.clone())
+            } else {
+                Some(Vec::new())
+            }
+        };
+        status.members.iter().filter_map(|member| Some((member.slot, issuers_of(member)?))).collect()
     }
 
     /// Lists the stored tokens, the credentials that clients have presented, and the members' certificates.
@@ -231,6 +254,21 @@ impl Facts {
         }
         all
     }
+}
+
+/// Keeps the newer statement of each member about itself, and returns whether `known` has changed.
+fn merge_by_member<T: Ord>(
+    known: &mut BTreeMap<u64, (Moment, T)>,
+    other: BTreeMap<u64, (Moment, T)>,
+) -> bool {
+    let mut has_changed = false;
+    for (node, new) in other {
+        if known.get(&node).is_none_or(|known| *known < new) {
+            known.insert(node, new);
+            has_changed = true;
+        }
+    }
+    has_changed
 }
 
 /// Returns whether a member keeps its facts current. One that was rolled back to a release before 0.7 does not.
@@ -279,6 +317,7 @@ mod tests {
             tokens: [("a".into(), TokenFacts { last_use: Some(at(ms)), ..TokenFacts::default() })].into(),
             presented: [(dated(0, 9), at(ms))].into(),
             certificates: [(1, (at(ms), vec![dated(0, ms)]))].into(),
+            issuers: [(1, (at(ms), Vec::new()))].into(),
             level: Some(LevelRaise { level: 8, cluster_ms: ms, caller: None, origin }),
         }
     }
@@ -296,7 +335,12 @@ mod tests {
 
     #[test]
     fn steady_use_is_saved_once_an_hour() {
-        let uses = |ms| Facts { certificates: BTreeMap::new(), level: None, ..facts_at(ms) };
+        let uses = |ms| Facts {
+            certificates: BTreeMap::new(),
+            issuers: BTreeMap::new(),
+            level: None,
+            ..facts_at(ms)
+        };
         let mut known = Facts::default();
         let importances = [1, 2, HOUR_MS, HOUR_MS + 1].map(|ms| known.merge(uses(ms)));
         assert_eq!(importances, [Importance::Major, Importance::Minor, Importance::Major, Importance::Minor]);

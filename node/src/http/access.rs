@@ -1,4 +1,4 @@
-//! Access control: `/v1/whoami`, `/v1/roles` and `/v1/tokens`.
+//! Access control: `/v1/whoami`, `/v1/issuers`, `/v1/roles` and `/v1/tokens`.
 
 use super::body;
 use super::conditions;
@@ -28,14 +28,23 @@ use tokio::sync::MutexGuard;
 pub(super) async fn whoami(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     head.query(&[])?;
     let rights = context.caller.rights();
-    Ok(Json(wire::Whoami {
+    let whoami = wire::Whoami {
         name: context.caller.name().to_owned(),
         roles: rights.roles().to_vec(),
         admin: rights.is_admin(),
         allow: rights.rules().iter().map(roles::write_rule).collect(),
         remaining_ms: context.caller.remaining_ms(),
-    })
-    .into_response())
+    };
+
+    let mut groups = wire::CallerGroups::default();
+    groups.groups = context.caller.groups();
+    Ok(Json(wire::CallerDescription { whoami, groups }).into_response())
+}
+
+/// Handles `GET /v1/issuers`, which tells a client where it can get a token.
+pub(super) async fn list_issuers(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
+    head.query(&[])?;
+    Ok(Json(context.service.describe_issuers()).into_response())
 }
 
 /// Handles `GET /v1/roles`, which lists the RBAC roles.

@@ -276,13 +276,15 @@ fn service_code(error: &Error) -> Code {
 fn access_problem(denied: &AccessError) -> AccessProblem {
     let (code, missing) = match denied {
         AccessError::Unauthenticated { missing, .. } => (AccessCode::CredentialsRequired, Some(missing)),
-        AccessError::InvalidCredentials(_) | AccessError::UnknownToken(_) | AccessError::EndedLogin => {
-            (AccessCode::CredentialsInvalid, None)
-        }
+        AccessError::InvalidCredentials(_)
+        | AccessError::UnacceptableToken(_)
+        | AccessError::ExpiredToken(_)
+        | AccessError::UnknownToken(_)
+        | AccessError::EndedLogin => (AccessCode::CredentialsInvalid, None),
         AccessError::PlaintextToken { .. } | AccessError::PlaintextPassword => {
             (AccessCode::CredentialsInClear, None)
         }
-        AccessError::Unverifiable(_) => (AccessCode::CredentialsUnchecked, None),
+        AccessError::Unverifiable { .. } => (AccessCode::CredentialsUnchecked, None),
         AccessError::Forbidden { missing, .. } | AccessError::Revoked { missing, .. } => {
             (AccessCode::Forbidden, Some(missing))
         }

@@ -6,7 +6,7 @@ use super::query;
 use crate::roles;
 use crate::service::{ClientCertificates, Consistency, RequestContext};
 use axum::Json;
-use balsa_store::access::{ADMINISTRATORS, ALL, ANONYMOUS, KUBERNETES};
+use balsa_store::access::{ADMINISTRATORS, ALL, ANONYMOUS, KUBERNETES, issuer_of};
 use balsa_store::command::Permission;
 use balsa_store::{Access, View};
 use balsa_wire::principals::{CredentialKind, Principal, Principals};
@@ -27,6 +27,7 @@ struct Admitted {
     has_cluster_key: bool,
     has_local_access: bool,
     certificates: Option<ClientCertificates>,
+    issuers: Vec<String>,
 }
 
 /// Handles `GET /v1/principals`.
@@ -39,6 +40,7 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<J
         has_cluster_key: context.service.tls().is_some(),
         has_local_access: context.service.has_local_access(),
         certificates: context.service.client_certificates().cloned(),
+        issuers: context.service.issuer_names().map(str::to_owned).collect(),
     };
     Ok(Json(context.read_large(move || page_after(&view, &admitted, now_ms, &after)).await?))
 }
@@ -86,13 +88,13 @@ fn names(view: &View, admitted: &Admitted, now_ms: u64) -> BTreeMap<String, Hold
 
 /// Describes one principal.
 fn describe(access: &Access, admitted: &Admitted, name: String, holdings: &Holdings) -> Principal {
-    let rights = access.rights_of(&name);
+    let rights = access.rights_of_member(&name);
     let mut principal = Principal::default();
     principal.credentials = credential_kinds(access, admitted, &name, holdings);
     principal.roles = rights.roles().to_vec();
     principal.admin = rights.is_admin();
 
-    principal.allow = if name.contains('*') {
+    principal.allow = if name.starts_with(KUBERNETES) && name.contains('*') {
         // A pattern of service accounts has no values for the placeholders.
         let own = principal.roles.iter().filter_map(|role| access.roles().get(role));
         own.flat_map(|role| &role.allow).map(roles::write_rule).collect()
@@ -116,10 +118,11 @@ fn credential_kinds(
 ) -> Vec<CredentialKind> {
     let has_password = access.users().get(name).is_some_and(|user| !user.hash.is_empty());
     let is_account = name.starts_with(KUBERNETES);
+    let issuer = issuer_of(name);
     let has_certificate =
         admitted.certificates.as_ref().is_some_and(|certificates| match &certificates.principal {
             Some(shared) => shared == name,
-            None => !is_account && name != ANONYMOUS && !ADMINISTRATORS.contains(&name),
+            None => !is_account && issuer.is_none() && name != ANONYMOUS && !ADMINISTRATORS.contains(&name),
         });
 
     let kinds = [
@@ -127,6 +130,7 @@ fn credential_kinds(
         (CredentialKind::ClusterKey, name == "root" && admitted.has_cluster_key),
         (CredentialKind::LocalAccess, name == "local" && admitted.has_local_access),
         (CredentialKind::ServiceAccount, is_account),
+        (CredentialKind::Issuer, admitted.issuers.iter().any(|known| Some(&known[..]) == issuer)),
         (CredentialKind::Token, holdings.tokens > 0),
         (CredentialKind::Password, has_password),
         (CredentialKind::Certificate, has_certificate),

@@ -164,6 +164,7 @@ fn handlers(route: Route) -> Option<MethodRouter<RouteState>> {
         Route::Promote => post(cluster::promote),
         Route::TransferLeadership => post(cluster::transfer_leadership),
         Route::Whoami => get(access::whoami),
+        Route::Issuers => get(access::list_issuers),
         Route::Prefixes => get(prefixes::list).put(prefixes::put).delete(prefixes::delete),
         Route::Principals => get(principals::list),
         Route::Roles => get(access::list_roles),

@@ -84,6 +84,7 @@ impl Task {
             let status = self.service.status();
             is_new_cluster = is_new_cluster && !self.service.observe_initial_level(&status);
             self.service.review_credentials(&status);
+            self.service.observe_issuers(&status);
 
             if self.service.gossip().state().has_major_news || last_round.elapsed() >= SEND_INTERVAL {
                 self.save().await;

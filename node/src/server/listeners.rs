@@ -11,7 +11,9 @@ use crate::config::Config;
 use crate::membership::ControlCall;
 use crate::metrics::Metrics;
 use crate::recent::Recent;
-use crate::service::{ClientCertificates, LocalAccess, Service, ServiceAccounts, ServiceParts, Spawn};
+use crate::service::{
+    ClientCertificates, Issuer, LocalAccess, Service, ServiceAccounts, ServiceParts, Spawn,
+};
 use crate::shell::{Arrival, ClientThreads, EventLoop, Fatal, Handle, Signal};
 use crate::topology::Locations;
 use crate::watch::Hub;
@@ -74,6 +76,7 @@ pub(super) struct Listeners {
     pub(super) key: Option<ClusterKey>,
     /// Verifies Kubernetes service account tokens, if they are enabled.
     pub(super) service_accounts: Option<Arc<ServiceAccounts>>,
+    pub(super) issuers: Vec<Arc<Issuer>>,
     /// The task that reloads the configured certificates. It is aborted on drop.
     _certificates: JoinSet<()>,
     /// The metric samples and notable events of the last minutes.
@@ -130,6 +133,8 @@ impl Listeners {
 
         let service_accounts =
             config.kubernetes_audience.clone().map(|audience| Arc::new(ServiceAccounts::new(audience)));
+        let issuers = config.issuers.clone().unwrap_or_default().0.into_iter();
+        let issuers: Vec<_> = issuers.map(|(name, settings)| Arc::new(Issuer::new(name, settings))).collect();
         let recent = Recent::default();
         let inbound = Inbound::default();
 
@@ -149,6 +154,7 @@ impl Listeners {
             plain_tokens: config.plain_tokens,
             client_certificates: client_certificates(config),
             service_accounts: service_accounts.clone(),
+            issuers: issuers.clone(),
             declared_roles: config.roles.iter().flat_map(|roles| roles.0.keys().cloned()).collect(),
             recent: recent.clone(),
             place: config.place(),
@@ -207,6 +213,7 @@ impl Listeners {
             fatal,
             key,
             service_accounts,
+            issuers,
             recent,
             _client_threads: client_threads,
             event_loop,

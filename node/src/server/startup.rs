@@ -336,8 +336,8 @@ impl Startup<'_> {
         tasks.spawn(background::announce(self.listeners.handle.clone(), peer_address, client_address));
     }
 
-    /// Starts the tasks that only some settings need: declarations, topology, Kubernetes and scheduled
-    /// backups.
+    /// Starts the tasks that only some settings need: declarations, topology, Kubernetes, token issuers
+    /// and scheduled backups.
     fn spawn_optional_tasks(&self, tasks: &mut JoinSet<()>) -> Result<(), ServeError> {
         let Startup { config, dir, settings, member, .. } = *self;
         let listeners = &*self.listeners;
@@ -358,6 +358,10 @@ impl Startup<'_> {
 
         if let (Some(api), Some(accounts)) = (&settings.kubernetes, &listeners.service_accounts) {
             tasks.spawn(kubernetes::follow_account_keys(config, api.clone(), dir.clone(), accounts.clone()));
+        }
+
+        for issuer in &listeners.issuers {
+            tasks.spawn(issuer.clone().follow_keys(dir.clone()));
         }
 
         if let Some(location) = &config.backup_to {

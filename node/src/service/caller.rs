@@ -6,19 +6,21 @@
 
 use super::auth::access_error::{AccessError, describe, verb};
 use super::auth::credentials::{Authorization, Credentials};
+use super::auth::issuers::{Grant, IssuedCaller};
 use super::auth::local_access::Suspension;
 use super::auth::login_token;
-use super::auth::service_accounts::{ServiceAccounts, VerifyError};
+use super::auth::service_accounts::ServiceAccounts;
+use super::auth::signing_keys::VerifyError;
 use super::connection::ConnectionInfo;
 use super::error::Error;
 use super::state::Service;
 use crate::expiry::{Kind, SHORT_LIFETIME_MS};
 use crate::gossip::Dated;
 use balsa_engine::request::{ReadError, Unavailable};
-use balsa_store::access::{ADMINISTRATORS, ALL, ANONYMOUS, KUBERNETES, Scope};
-use balsa_store::command::{self, EtcdTxn, Forbidden, Operation, Permission, RequestId};
+use balsa_store::access::{ADMINISTRATORS, ALL, ANONYMOUS, KUBERNETES, Scope, issuer_of};
+use balsa_store::command::{self, Claims, EtcdTxn, Forbidden, Operation, Permission, RequestId};
 use balsa_store::{Access, Rights, View};
-use balsa_tls::jwt::{TokenError, VerifiedToken};
+use balsa_tls::jwt::{TokenError, UnverifiedClaims, VerifiedToken};
 use balsa_tls::{HeldKey, jwt, token};
 use balsa_wire::duration::spoken;
 use balsa_wire::secrets;
@@ -41,6 +43,8 @@ pub(crate) struct Caller {
     revocation: Option<Box<AccessError>>,
     /// The permissions of the caller's roles, including those of the role `anonymous`.
     rights: Arc<Rights>,
+    /// The claims for the caller's log entries, if a token issuer has authenticated it.
+    claims: Option<Arc<Claims>>,
     /// The index of the last log entry that had changed roles or tokens when this caller was authorized. It
     /// is logged as [`command::Caller::judged_at`].
     authorized_at: u64,
@@ -65,6 +69,8 @@ struct Principal {
     cluster_key: Option<(HeldKey, String)>,
     /// The common name of the client certificate, if all certificates share this principal.
     certificate: Option<String>,
+    /// The contents of the token, if it is from an identity provider.
+    issued: Option<Arc<IssuedCaller>>,
     /// Marks the token as used for as long as the request or its stream lasts.
     _in_use: Option<Arc<dyn Send + Sync>>,
 }
@@ -79,6 +85,7 @@ impl Principal {
             expires,
             cluster_key: None,
             certificate: None,
+            issued: None,
             _in_use: None,
         }
     }
@@ -86,6 +93,12 @@ impl Principal {
     /// Creates an administrator principal that is valid for as long as this node has the cluster key `key`.
     fn root(key: HeldKey, label: String, expires: Option<Instant>) -> Principal {
         Principal { cluster_key: Some((key, label)), ..Principal::without_token("root", expires) }
+    }
+
+    /// Creates the principal of an identity provider's token.
+    fn issued(caller: Arc<IssuedCaller>) -> Principal {
+        let plain = Principal::without_token(&caller.name, Some(Instant::now() + caller.left()));
+        Principal { issued: Some(caller), ..plain }
     }
 
     /// Returns the error that a new request would get, if the token or the password is no longer in `access`.
@@ -100,6 +113,15 @@ impl Principal {
         } else {
             Some(AccessError::UnknownToken(self.token.clone()))
         }
+    }
+}
+
+/// Returns the permissions of a principal in `view`, or those of an anonymous caller.
+fn grant_of(principal: Option<&Principal>, view: &View) -> Grant {
+    match principal {
+        Some(Principal { issued: Some(issued), .. }) => issued.grant_in(view),
+        Some(principal) => Grant { rights: view.access().rights_of(&principal.name), claims: None },
+        None => Grant { rights: Arc::clone(view.access().anonymous()), claims: None },
     }
 }
 
@@ -119,6 +141,7 @@ impl Caller {
             principal: None,
             revocation: None,
             rights: Arc::clone(&NOTHING),
+            claims: None,
             authorized_at: 0,
             suspension: None,
             service_accounts: None,
@@ -161,14 +184,12 @@ impl Caller {
             return Err(ReadError::Unavailable(Unavailable::NoLeader).into());
         }
 
-        let rights = match &principal {
-            None => Arc::clone(view.access().anonymous()),
-            Some(principal) => view.access().rights_of(&principal.name),
-        };
+        let Grant { rights, claims } = grant_of(principal.as_ref(), &view);
         Ok(Caller {
             principal: principal.map(Box::new),
             revocation: None,
             rights,
+            claims,
             authorized_at,
             suspension,
             service_accounts: service.service_accounts.clone(),
@@ -185,15 +206,13 @@ impl Caller {
         };
 
         let principal = self.principal.as_deref().filter(|_| revocation.is_none() && !self.has_expired());
-        let rights = match principal {
-            Some(principal) => access.rights_of(&principal.name),
-            None => Arc::clone(access.anonymous()),
-        };
+        let Grant { rights, claims } = grant_of(principal, view);
 
         Caller {
             principal: principal.cloned().map(Box::new),
             revocation,
             rights,
+            claims,
             authorized_at: view.position().access,
             suspension: self.suspension,
             service_accounts: self.service_accounts.clone(),
@@ -262,6 +281,20 @@ impl Caller {
     /// Returns the caller's permissions.
     pub(crate) fn rights(&self) -> &Rights {
         &self.rights
+    }
+
+    /// Returns whether an identity provider has authenticated the caller.
+    pub(super) fn is_issued(&self) -> bool {
+        self.issued().is_some()
+    }
+
+    /// Returns the groups in the caller's token, written as members of a role.
+    pub(crate) fn groups(&self) -> Vec<String> {
+        self.issued().map(IssuedCaller::groups).unwrap_or_default()
+    }
+
+    fn issued(&self) -> Option<&IssuedCaller> {
+        self.principal.as_ref()?.issued.as_deref()
     }
 
     /// Returns the remaining lifetime of the caller's token.
@@ -362,6 +395,9 @@ impl Caller {
 
         let verb = verb(can);
         match prefixes.len() {
+            0 if self.is_issued() && self.rights.roles() == [ANONYMOUS] => {
+                format!("no role lists it or {}", describe_groups(&self.groups()))
+            }
             0 if self.rights.roles().is_empty() => "it is not a member of any role".to_owned(),
             0 => {
                 format!("none of its roles ({}) allows it to {verb} anything", self.rights.roles().join(", "))
@@ -379,6 +415,7 @@ impl Caller {
             name: principal.name.clone(),
             token: principal.token.clone(),
             judged_at: self.authorized_at,
+            claims: self.claims.as_deref().cloned(),
         })
     }
 
@@ -395,8 +432,17 @@ impl Caller {
     }
 }
 
+/// Lists a caller's groups for a permission error.
+fn describe_groups(groups: &[String]) -> String {
+    match groups.len() {
+        0 => "a pattern that it matches, and its token names no groups".to_owned(),
+        1..=LISTED_MAX => format!("its groups ({})", groups.join(", ")),
+        count => format!("its {count} groups, which `balsa whoami` shows"),
+    }
+}
+
 /// Returns the principal of a verified client certificate. A certificate cannot claim a name that is reserved
-/// for built-in administrators or Kubernetes service accounts.
+/// for built-in administrators, Kubernetes service accounts or the callers of a token issuer.
 fn authenticate_certificate(service: &Service, common_name: &str) -> Option<Principal> {
     let settings = service.client_certificates.as_ref();
     if let Some(shared) = settings.and_then(|settings| settings.principal.as_ref()) {
@@ -404,7 +450,10 @@ fn authenticate_certificate(service: &Service, common_name: &str) -> Option<Prin
         return Some(Principal { certificate, ..Principal::without_token(shared, None) });
     }
 
-    let is_reserved = ADMINISTRATORS.contains(&common_name) || common_name.starts_with(KUBERNETES);
+    let is_issuers =
+        issuer_of(common_name).is_some_and(|issuer| service.issuer_names().any(|name| name == issuer));
+    let is_reserved =
+        ADMINISTRATORS.contains(&common_name) || common_name.starts_with(KUBERNETES) || is_issuers;
     (!is_reserved).then(|| Principal::without_token(common_name, None))
 }
 
@@ -446,6 +495,13 @@ fn authenticate_token(
         let (name, user) = login_token::verify(tls, view.access(), secret).ok_or(AccessError::EndedLogin)?;
         let token = user.password_id();
         return Ok(Some(Principal { token, is_login: true, ..Principal::without_token(name, None) }));
+    }
+
+    // The tokens of identity providers are long, so look for a verified one before anything scans the text.
+    if service.accepts_secrets(connection)
+        && let Some(caller) = service.issuers.iter().find_map(|issuer| issuer.remembered(secret))
+    {
+        return Ok(Some(Principal::issued(caller)));
     }
 
     // An access token contains its ID, and a signed token (JWT) has none.
@@ -512,8 +568,8 @@ fn foreign_credentials(view: &View) -> Result<Option<Principal>, AccessError> {
     }
 }
 
-/// Authenticates a signed token: an administrator's, which the cluster key has signed, or that of a
-/// Kubernetes service account.
+/// Authenticates a signed token: an administrator's, which the cluster key has signed, that of a Kubernetes
+/// service account, or that of an identity provider.
 fn authenticate_jwt(service: &Service, secret: &str) -> Result<Principal, AccessError> {
     let invalid = |why: TokenError| AccessError::InvalidCredentials(format!("invalid token: {why}"));
     let expiry_of = |verified: &VerifiedToken| Some(Instant::now() + verified.left());
@@ -537,6 +593,20 @@ fn authenticate_jwt(service: &Service, secret: &str) -> Result<Principal, Access
         return Ok(Principal::root(tls.held(key_id), verified.name, expires));
     }
 
+    if !service.issuers.is_empty() {
+        let claims = UnverifiedClaims::of(secret)
+            .map_err(|why| AccessError::UnacceptableToken(format!("invalid token: {why}")))?;
+        if let Some(issuer) = service.issuers.iter().find(|issuer| claims.is_from(issuer.url())) {
+            return issuer.check(secret).map(Principal::issued);
+        }
+        if service.service_accounts.is_none() || !claims.sub.starts_with(jwt::ACCOUNT_SUBJECT) {
+            return Err(AccessError::UnacceptableToken(format!(
+                "this node does not accept tokens from the issuer {:.200}; GET /v1/issuers lists those that it accepts",
+                claims.iss.escape_debug().to_string()
+            )));
+        }
+    }
+
     let Some(accounts) = &service.service_accounts else {
         return Err(AccessError::InvalidCredentials(
             "this node does not accept tokens from this issuer".to_owned(),
@@ -544,7 +614,9 @@ fn authenticate_jwt(service: &Service, secret: &str) -> Result<Principal, Access
     };
     accounts.check(secret).map(account).map_err(|error| match error {
         VerifyError::Invalid(why) => invalid(why),
-        VerifyError::Unverifiable(why) => AccessError::Unverifiable(why),
+        VerifyError::Unverifiable { why, fetch } => {
+            AccessError::Unverifiable { issuer: "the Kubernetes cluster".to_owned(), why, fetch }
+        }
     })
 }
 

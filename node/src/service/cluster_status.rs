@@ -62,6 +62,7 @@ impl RequestContext {
         );
         findings.extend(self.pressure_findings(&latest));
         findings.extend(self.expiry_notes(&latest, &status));
+        findings.extend(self.service.issuer_notes(&status));
         let level_origin = self.level_origin(&latest, &status);
         findings.extend(level_origin.as_ref().and_then(|origin| level_note(status.feature_level, origin)));
         let verdict = verdict::conclude(quorum, &mut findings);

@@ -31,6 +31,8 @@ const STARTING_TIME: Duration = Duration::from_secs(3);
 /// How long a node tries to catch up with the cluster before it rejects an anonymous request based on its
 /// local copy of the roles.
 const ANONYMOUS_CATCH_UP: Duration = Duration::from_secs(1);
+/// How long a request waits for this node to fetch the key that has signed its token.
+const KEY_FETCH_WAIT: Duration = Duration::from_secs(2);
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -92,6 +94,9 @@ impl RequestContext {
             Err(Error::Access(AccessError::UnknownToken(_) | AccessError::EndedLogin)) => {}
             // A member of a new cluster can know its leader before it has applied the initial roles.
             Err(Error::Read(_)) if self.status().leader.is_some() => {}
+            Err(Error::Access(AccessError::Unverifiable { fetch: Some(_), .. })) => {
+                return Box::pin(self.identify_with_new_keys(credentials)).await;
+            }
             caller => return caller,
         }
 
@@ -99,6 +104,20 @@ impl RequestContext {
         // enlarge every request's future.
         Box::pin(self.confirm_read()).await?;
         authenticate()
+    }
+
+    /// Finds the caller of a token whose issuer may have rotated its key, once the keys are fetched again.
+    async fn identify_with_new_keys(&self, credentials: &Credentials<'_>) -> Result<Caller, Error> {
+        let deadline = self.deadline().min(Instant::now() + KEY_FETCH_WAIT);
+        loop {
+            let caller = Caller::authenticate(&self.service, credentials, self.trace.connection);
+            let Err(Error::Access(AccessError::Unverifiable { fetch: Some(fetch), .. })) = &caller else {
+                return caller;
+            };
+            if tokio::time::timeout_at(deadline.into(), fetch.clone().finished()).await.is_err() {
+                return caller;
+            }
+        }
     }
 
     /// Counts the request if it is anonymous, so that operators can see whether it is safe to enable

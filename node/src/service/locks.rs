@@ -6,12 +6,13 @@
 //! request cannot, so this node releases its entry when the client disconnects. Otherwise the lock would pass
 //! to a client that is gone.
 
+use super::auth::access_error::AccessError;
 use super::context::RequestContext;
 use super::error::Error;
 use super::state::Service;
 use balsa_engine::request::{Unavailable, WriteError};
 use balsa_store::access::Scope;
-use balsa_store::command::{Caller, Command, LockQueued, Operation, Permission, ReleaseLock};
+use balsa_store::command::{AcquireLock, Caller, Command, LockQueued, Operation, Permission, ReleaseLock};
 use balsa_store::{LockStatus, View};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -47,6 +48,17 @@ const RELEASE_BACKOFF: Duration = Duration::from_millis(500);
 /// How long a failing lock request waits for the release of its queue entry, so that a stopping node can
 /// finish the release.
 const RELEASE_WAIT: Duration = Duration::from_secs(1);
+
+impl RequestContext {
+    /// Ends a wait for a lock with the caller's token, if that is an identity provider's. The store cannot
+    /// know whether such a caller gets another token. A wait with a lease may last longer, because it ends
+    /// unless the caller renews the lease.
+    pub(super) fn limit_lock_wait(&self, acquire: &mut AcquireLock) {
+        if acquire.lease == 0 && self.caller.is_issued() {
+            acquire.wait_ms = acquire.wait_ms.min(self.caller.remaining_ms().unwrap_or_default() + 1);
+        }
+    }
+}
 
 /// Detects that a client has disconnected while waiting for a lock.
 pub(crate) trait Disconnect: Sync {
@@ -179,9 +191,20 @@ impl LockWaiter<'_> {
         let has_timed_out = !self.replayed && self.context.trace.started.elapsed() + CLOCK_SKEW >= self.wait;
         if has_timed_out {
             Error::LockBusy { advice: ", and was not released while this request waited" }
+        } else if self.has_outlived_token() {
+            let why = "the token expired while this request waited for the lock; with a lease, a wait can outlast its token";
+            AccessError::ExpiredToken(why.to_owned()).into()
         } else {
             Error::LockLost { replayed: self.replayed }
         }
+    }
+
+    /// Returns whether [`RequestContext::limit_lock_wait`] has ended the wait.
+    fn has_outlived_token(&self) -> bool {
+        let caller = &self.context.caller;
+        let has_own_lease = self.entry.lease == self.entry.token;
+        let is_over = caller.remaining_ms().is_some_and(|ms| Duration::from_millis(ms) <= CLOCK_SKEW);
+        has_own_lease && caller.is_issued() && is_over
     }
 
     /// Releases a lock that was granted to a lock waiter whose access token is no longer valid, and returns

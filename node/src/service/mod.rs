@@ -32,6 +32,7 @@ mod declared_rules;
 mod end_dates;
 mod error;
 mod health;
+mod issuer_status;
 mod key_hash;
 mod key_interval;
 mod leader;
@@ -56,8 +57,10 @@ mod watch;
 mod write;
 
 pub use auth::credentials::ClientCertificates;
+pub use auth::issuers::Issuer;
 pub use auth::local_access::LocalAccess;
 pub use auth::service_accounts::ServiceAccounts;
+pub use auth::signing_keys::KeySource;
 pub use limits::settings::{ConnectionLimits, Limits};
 pub use listener::Spawn;
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! that others update.
 
 use super::auth::credentials::ClientCertificates;
+use super::auth::issuers::Issuer;
 use super::auth::local_access::LocalAccess;
 use super::auth::origin;
 use super::auth::passwords::Passwords;
@@ -133,6 +134,8 @@ pub struct ServiceParts {
     pub client_certificates: Option<ClientCertificates>,
     /// Set if Kubernetes service account tokens are accepted.
     pub service_accounts: Option<Arc<ServiceAccounts>>,
+    /// The identity providers whose tokens are accepted.
+    pub issuers: Vec<Arc<Issuer>>,
     /// The roles that the settings declare, which the API cannot change.
     pub declared_roles: Vec<String>,
     /// The metric samples of the last few minutes, for the web console.
@@ -163,6 +166,7 @@ pub struct Service {
     pub(super) passwords: Passwords,
     pub(super) client_certificates: Option<ClientCertificates>,
     pub(super) service_accounts: Option<Arc<ServiceAccounts>>,
+    pub(super) issuers: Vec<Arc<Issuer>>,
     declared_roles: ArcSwap<Vec<String>>,
     /// The prefix rules that the StatefulSet declares.
     pub(super) declared_prefixes: ArcSwap<super::DeclaredRules>,
@@ -226,6 +230,7 @@ impl Service {
             plain_tokens: parts.plain_tokens,
             client_certificates: parts.client_certificates,
             service_accounts: parts.service_accounts,
+            issuers: parts.issuers,
             declared_roles: ArcSwap::from_pointee(parts.declared_roles),
             declared_prefixes: ArcSwap::default(),
             locations: parts.locations,
@@ -485,6 +490,7 @@ pub(super) mod tests {
             plain_tokens: false,
             client_certificates: None,
             service_accounts: None,
+            issuers: Vec::new(),
             declared_roles: Vec::new(),
             locations: Locations::default(),
             recent: Recent::default(),

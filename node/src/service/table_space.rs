@@ -42,7 +42,7 @@ impl Service {
     /// Returns the largest use of a table among the principals that have used 80% of their space in it.
     fn heaviest_crowding(&self, view: &View, table: Table, what: &'static str) -> Option<CrowdedTable> {
         let crowding_of = |owner: String| {
-            let rights = view.access().rights_of(&owner);
+            let rights = view.access().rights_of_member(&owner);
             let limit = usize::try_from(self.table_bytes_max(view, &rights)?).ok()?;
             let held = view.table_space().bytes_of(table, &owner);
             (held >= limit / 5 * 4).then_some(CrowdedTable { what, limit, heaviest: owner, held })

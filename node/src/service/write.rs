@@ -76,7 +76,7 @@ impl RequestContext {
     /// result was replayed from an earlier, identical request.
     pub(crate) async fn write<T: WriteResult>(
         &self,
-        operation: Operation,
+        mut operation: Operation,
         options: WriteOptions<'_>,
     ) -> Result<(T, bool), Error> {
         // The write counts as in flight until this function returns.
@@ -87,6 +87,10 @@ impl RequestContext {
 
         self.trace.uses(traffic::keys_of(&operation));
         let caller = self.authorize_write(&operation).await?;
+
+        if let Operation::AcquireLock(acquire) = &mut operation {
+            self.limit_lock_wait(acquire);
+        }
 
         // The command names its caller, so that the store can authorize it again if roles change before it is
         // applied.

@@ -13,7 +13,8 @@ pub const FIRST_LEVEL: u32 = 1;
 /// - 6: [`BULK_LEVEL`] and [`USERS_LEVEL`].
 /// - 7: [`SHARES_LEVEL`] and [`PREFIXES_LEVEL`].
 /// - 8: [`DECLARED_QUOTAS_LEVEL`], and counters with a TTL.
-pub const FEATURE_LEVEL: u32 = 8;
+/// - 9: [`ISSUERS_LEVEL`].
+pub const FEATURE_LEVEL: u32 = 9;
 
 /// The feature level from which there are transactions and range deletions.
 pub const TRANSACTIONS_LEVEL: u32 = 2;
@@ -66,3 +67,7 @@ pub(crate) const INCREMENT_LEVEL: u32 = 7;
 
 /// The feature level from which a prefix rule records that only its quota is declared.
 pub const DECLARED_QUOTAS_LEVEL: u32 = 8;
+
+/// The feature level from which roles can list the callers and groups of token issuers, and commands carry
+/// their caller's groups.
+pub const ISSUERS_LEVEL: u32 = 9;

@@ -187,6 +187,7 @@ pub(crate) async fn start_with(setup: Setup) -> Server {
         plain_tokens: false,
         client_certificates: None,
         service_accounts: None,
+        issuers: Vec::new(),
         recent: Default::default(),
         place: Default::default(),
         cluster_name: None,

@@ -134,7 +134,7 @@ struct Signer {
     /// The TLS configurations, by server name and HTTP versions.
     configs: Mutex<HashMap<(String, Protocols), CachedConfig>>,
     /// Administrator tokens that have been verified against `keys`.
-    checked: TokenCache,
+    checked: TokenCache<VerifiedToken>,
 }
 
 impl PublicKeyData for Key {
@@ -340,7 +340,12 @@ impl ClientTls {
     /// another issuer.
     pub fn administrator(&self, token: &str) -> Result<Option<VerifiedToken>, TokenError> {
         let signer = self.signer.load();
-        signer.checked.get_or_verify(token, || jwt::administrator(signer.keys.all(), token))
+        if let Some(verified) = signer.checked.get(token) {
+            return Ok(Some(verified));
+        }
+
+        let verified = jwt::administrator(signer.keys.all(), token)?;
+        Ok(verified.inspect(|verified| signer.checked.insert(token, verified.ends, verified.clone())))
     }
 }
 

@@ -1,29 +1,30 @@
 //! Verification of JSON Web Tokens (JWTs), which the cluster does not store: administrator tokens signed with
-//! the cluster key, and Kubernetes service account tokens.
+//! the cluster key, Kubernetes service account tokens, and the tokens of identity providers.
+
+mod cache;
+mod crypto;
+mod issued;
+mod key_set;
+
+pub use cache::TokenCache;
+pub use issued::{IssuedToken, UnverifiedClaims, verify_issued};
+pub use key_set::KeySet;
 
 use crate::key::{ClusterKeys, Key, KeyId};
-use crate::token::{Digest, digest_of};
+use balsa_wire::duration::spoken;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use jsonwebtoken::errors::{Error, ErrorKind};
-use jsonwebtoken::jwk::JwkSet;
-use jsonwebtoken::{
-    Algorithm, DecodingKey, DecodingKeyKind, EncodingKey, Validation, decode, decode_header,
-    get_current_timestamp,
-};
-use parking_lot::{Mutex, MutexGuard};
-use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents,
-    UnparsedPublicKey,
-};
+use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header, get_current_timestamp};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
 use std::io;
 use std::time::Duration;
 use tokio_rustls::rustls::SignatureScheme;
 
+/// The start of the `sub` claim of service account tokens.
+pub const ACCOUNT_SUBJECT: &str = "system:serviceaccount:";
 /// The `iss` claim of administrator tokens.
 const ISSUER: &str = "balsa";
 /// The lifetime of an administrator token, in seconds.
@@ -33,12 +34,8 @@ const ADMIN_TOKEN_LIFETIME_S: u64 = 3_600;
 const LIFETIME_MAX_S: u64 = 86_400;
 /// The clock skew that is tolerated when checking a token's lifetime, in seconds.
 const CLOCK_SKEW_S: u64 = 60;
-/// The maximum number of cached tokens. The whole cache is cleared when it is full.
-const CACHED_TOKENS_MAX: usize = 4_096;
 /// The size of each of the two integers, `r` and `s`, in a P-256 signature.
 const SCALAR_BYTES: usize = 32;
-/// The size of an uncompressed point of P-384.
-const P384_POINT_BYTES: usize = 97;
 
 /// The identity and expiry time from a verified JWT.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -65,51 +62,18 @@ impl VerifiedToken {
     }
 }
 
-/// A cache of verified tokens. Verifying a signature costs about a hundred times as much as the rest of a
-/// request.
-#[derive(Default)]
-pub(crate) struct TokenCache(Mutex<HashMap<Digest, VerifiedToken>>);
-
-impl TokenCache {
-    fn known(&self) -> MutexGuard<'_, HashMap<Digest, VerifiedToken>> {
-        self.0.lock()
-    }
-
-    fn remembered(&self, digest: &Digest) -> Option<VerifiedToken> {
-        self.known().get(digest).filter(|verified| !verified.has_ended()).cloned()
-    }
-
-    /// Returns the cached result for `token`, or verifies it with `check` and caches a success. The cache
-    /// must be dropped when the verification keys change.
-    pub(crate) fn get_or_verify(
-        &self,
-        token: &str,
-        check: impl FnOnce() -> Result<Option<VerifiedToken>, TokenError>,
-    ) -> Result<Option<VerifiedToken>, TokenError> {
-        let digest = digest_of(token);
-        if let Some(verified) = self.remembered(&digest) {
-            return Ok(Some(verified));
-        }
-
-        // Failures are not cached, so that invalid tokens cannot evict valid ones.
-        let verified = check()?;
-        if let Some(verified) = &verified {
-            let mut known = self.known();
-            if known.len() >= CACHED_TOKENS_MAX {
-                known.clear();
-            }
-            known.insert(digest, verified.clone());
-        }
-        Ok(verified)
-    }
-}
-
 /// The reason why a JWT was rejected. The message is returned to the caller.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TokenError {
     /// The token was signed with a key that this node does not know.
     #[error("it was signed with an unknown key")]
     UnknownKey,
+    /// The token of an identity provider has expired, so its holder should get a new one.
+    #[error("it expired {} ago, according to this node's clock", spoken(.ago_s * 1_000))]
+    Expired {
+        /// The time since the expiry, in seconds.
+        ago_s: u64,
+    },
     /// The token is malformed, expired or otherwise invalid. The string gives the reason.
     #[error("{0}")]
     Wrong(String),
@@ -151,7 +115,7 @@ pub fn is_signed_token(text: &str) -> bool {
 /// issuer.
 pub(crate) fn administrator(keys: &[Key], token: &str) -> Result<Option<VerifiedToken>, TokenError> {
     // The unverified issuer only chooses the verifier. It is checked again together with the signature.
-    let unverified: Result<Claims, _> = insecure_decode_claims(token);
+    let unverified: Result<UnverifiedClaims, _> = insecure_decode_claims(token);
     if unverified.is_ok_and(|claims| claims.iss != ISSUER) {
         return Ok(None);
     }
@@ -164,13 +128,14 @@ pub(crate) fn administrator(keys: &[Key], token: &str) -> Result<Option<Verified
     validation.set_issuer(&[ISSUER]);
     validation.validate_nbf = true;
     let Claims { sub, exp, iat, .. } = check(token, &DecodingKey::from_ec_der(key.point()), &validation)?;
+    check_lifetime(exp)?;
     Ok(Some(VerifiedToken { name: sub, ends: exp, issued: iat, key: Some(key.id) }))
 }
 
 /// Verifies Kubernetes service account tokens against the API server's signing keys and a required audience.
 pub struct ServiceAccountKeys {
-    checked: TokenCache,
-    keys: JwkSet,
+    checked: TokenCache<VerifiedToken>,
+    keys: KeySet,
     validation: Validation,
 }
 
@@ -192,38 +157,28 @@ impl ServiceAccountKeys {
         validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
         validation.validate_nbf = true;
 
-        let keys = serde_json::from_slice(keys).map_err(|error| error.to_string())?;
+        let keys = KeySet::parse(keys)?;
         Ok(ServiceAccountKeys { checked: TokenCache::default(), keys, validation })
     }
 
     /// Verifies a service account token. The resulting name is `NAMESPACE/ACCOUNT`.
     pub fn check(&self, token: &str) -> Result<VerifiedToken, TokenError> {
-        let verified = self.checked.get_or_verify(token, || self.check_uncached(token).map(Some))?;
-        verified.ok_or(TokenError::UnknownKey)
+        let verified = self.check_uncached(token)?;
+        self.checked.insert(token, verified.ends, verified.clone());
+        Ok(verified)
     }
 
     /// Returns the cached result of an earlier successful [`ServiceAccountKeys::check`], unless the token has
     /// expired.
     pub fn remembered(&self, token: &str) -> Option<VerifiedToken> {
-        self.checked.remembered(&digest_of(token))
+        self.checked.get(token)
     }
 
     fn check_uncached(&self, token: &str) -> Result<VerifiedToken, TokenError> {
-        let header = decode_header(token).map_err(wrong)?;
-        let key = header.kid.as_deref().and_then(|kid| self.keys.find(kid)).ok_or(TokenError::UnknownKey)?;
-        let key = DecodingKey::from_jwk(key).map_err(wrong)?;
+        let Claims { sub, exp, iat, .. } = self.keys.verify(token, &self.validation)?;
+        check_lifetime(exp)?;
 
-        // Derive the algorithm from the key, not from the token's header, to prevent algorithm confusion
-        // attacks.
-        let algorithm = match key.kind() {
-            DecodingKeyKind::RsaModulusExponent { .. } => Algorithm::RS256,
-            DecodingKeyKind::SecretOrDer(point) if point.len() == P384_POINT_BYTES => Algorithm::ES384,
-            DecodingKeyKind::SecretOrDer(_) => Algorithm::ES256,
-        };
-        let validation = Validation { algorithms: vec![algorithm], ..self.validation.clone() };
-        let Claims { sub, exp, iat, .. } = check(token, &key, &validation)?;
-
-        let account = sub.strip_prefix("system:serviceaccount:").and_then(|name| name.split_once(':'));
+        let account = sub.strip_prefix(ACCOUNT_SUBJECT).and_then(|name| name.split_once(':'));
         let (namespace, account) = account.ok_or_else(|| {
             TokenError::Wrong(format!("it belongs to `{sub}`, which is not a service account"))
         })?;
@@ -231,23 +186,32 @@ impl ServiceAccountKeys {
     }
 }
 
-/// Verifies a token's signature and claims, and rejects one that is valid for too long.
-fn check(token: &str, key: &DecodingKey, validation: &Validation) -> Result<Claims, TokenError> {
-    // This fails harmlessly if the crypto provider is already installed.
-    let _ = PROVIDER.install_default();
+/// Verifies a token's signature and its registered claims.
+fn check<C: DeserializeOwned>(
+    token: &str,
+    key: &DecodingKey,
+    validation: &Validation,
+) -> Result<C, TokenError> {
+    crypto::install();
+    match decode::<C>(token, key, validation) {
+        Ok(decoded) => Ok(decoded.claims),
+        Err(error) => Err(match error.kind() {
+            ErrorKind::InvalidAudience => wrong_audience(token, validation),
+            ErrorKind::MissingRequiredClaim(claim) if claim == "aud" => wrong_audience(token, validation),
+            _ => wrong(error),
+        }),
+    }
+}
 
-    let decoded = decode::<Claims>(token, key, validation).map_err(|error| match error.kind() {
-        ErrorKind::InvalidAudience => wrong_audience(token, validation),
-        _ => wrong(error),
-    })?;
-
-    if decoded.claims.exp > get_current_timestamp() + LIFETIME_MAX_S + CLOCK_SKEW_S {
+/// Rejects a token that is valid for too long. `ends` is in seconds since the Unix epoch.
+fn check_lifetime(ends: u64) -> Result<(), TokenError> {
+    if ends > get_current_timestamp() + LIFETIME_MAX_S + CLOCK_SKEW_S {
         return Err(TokenError::Wrong(
             "it is valid for more than 24 hours, which is too long for a token that cannot be revoked"
                 .to_owned(),
         ));
     }
-    Ok(decoded.claims)
+    Ok(())
 }
 
 #[derive(Deserialize)]
@@ -259,8 +223,11 @@ struct AudienceClaim {
 fn wrong_audience(token: &str, validation: &Validation) -> TokenError {
     let wanted: Vec<_> = validation.aud.iter().flatten().map(String::as_str).collect();
     let claim: Result<AudienceClaim, _> = insecure_decode_claims(token);
-    let found = claim.map_or_else(|_| "unknown".to_owned(), |claim| claim.aud.to_string());
-    TokenError::Wrong(format!("it is for the audience {found}, and must be for {}", wanted.join(", ")))
+    let found = match claim {
+        Ok(claim) => format!("is for the audience {:.200}", claim.aud.to_string()),
+        Err(_) => "has no audience".to_owned(),
+    };
+    TokenError::Wrong(format!("it {found}, and must be for {}", wanted.join(", ")))
 }
 
 /// Explains a verification error to the token's holder.
@@ -273,10 +240,11 @@ fn wrong(error: Error) -> TokenError {
         ErrorKind::InvalidIssuer => {
             "it was issued by another Kubernetes cluster; if this cluster has several issuers, list them in `kubernetes_issuers`".to_owned()
         }
+        ErrorKind::MissingRequiredClaim(claim) => format!("it lacks the claim `{claim}`"),
         ErrorKind::Base64(_) | ErrorKind::Utf8(_) | ErrorKind::InvalidToken => {
             "it is incomplete or mistyped".to_owned()
         }
-        _ => format!("it cannot be read ({error})"),
+        _ => format!("it cannot be read ({:.200})", error.to_string()),
     })
 }
 
@@ -303,49 +271,6 @@ fn der_integer(der: &[u8], at: usize) -> Option<(&[u8], usize)> {
     let end = at + 2 + length;
     let digits = der.get(at + 2..end)?;
     Some((&digits[length.saturating_sub(SCALAR_BYTES)..], end))
-}
-
-/// Makes `jsonwebtoken` verify signatures with ring, which TLS already uses. This provider cannot sign.
-static PROVIDER: CryptoProvider = CryptoProvider {
-    signer_factory: |_: &Algorithm, _: &EncodingKey| -> Result<Box<dyn JwtSigner>, Error> {
-        Err(ErrorKind::UnsupportedAlgorithm.into())
-    },
-    verifier_factory: |algorithm, key| match algorithm {
-        Algorithm::ES256 | Algorithm::ES384 | Algorithm::RS256 => {
-            Ok(Box::new(RingVerifier { algorithm: *algorithm, key: key.clone() }))
-        }
-        _ => Err(ErrorKind::UnsupportedAlgorithm.into()),
-    },
-    key_utils: KeyUtils::new_unimplemented(),
-};
-
-struct RingVerifier {
-    algorithm: Algorithm,
-    key: DecodingKey,
-}
-
-impl signature::Verifier<Vec<u8>> for RingVerifier {
-    fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), signature::Error> {
-        let verified = match (self.algorithm, self.key.kind()) {
-            (Algorithm::ES256, DecodingKeyKind::SecretOrDer(point)) => {
-                UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(message, signature)
-            }
-            (Algorithm::ES384, DecodingKeyKind::SecretOrDer(point)) => {
-                UnparsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, point).verify(message, signature)
-            }
-            (Algorithm::RS256, DecodingKeyKind::RsaModulusExponent { n, e }) => {
-                RsaPublicKeyComponents { n, e }.verify(&RSA_PKCS1_2048_8192_SHA256, message, signature)
-            }
-            _ => return Err(signature::Error::new()),
-        };
-        verified.map_err(|_| signature::Error::new())
-    }
-}
-
-impl JwtVerifier for RingVerifier {
-    fn algorithm(&self) -> Algorithm {
-        self.algorithm
-    }
 }
 
 #[cfg(test)]
@@ -410,7 +335,7 @@ mod tests {
         let random = ring::rand::SystemRandom::new();
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(&SIGNING, &random).unwrap();
         let key = EcdsaKeyPair::from_pkcs8(&SIGNING, pkcs8.as_ref(), &random).unwrap();
-        let (x, y) = key.public_key().as_ref()[1..].split_at(P384_POINT_BYTES / 2);
+        let (x, y) = key.public_key().as_ref()[1..].split_at(48);
         let jwk = serde_json::json!({
             "kty": "EC", "crv": "P-384", "alg": "ES384", "use": "sig", "kid": "k", "x": url_safe(x), "y": url_safe(y),
         });

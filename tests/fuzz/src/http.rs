@@ -152,6 +152,7 @@ fn node() -> HttpApi {
         plain_tokens: false,
         client_certificates: None,
         service_accounts: None,
+        issuers: Vec::new(),
         recent: Default::default(),
         place: Default::default(),
         cluster_name: None,

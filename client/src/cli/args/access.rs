@@ -17,8 +17,11 @@ Examples:
   balsa role put viewer --allow =read --member alice          all keys
   balsa role put anonymous --allow public/=read               every client, even without a token
 
-A caller has the permissions of all its roles. A member is a principal name, as given to `balsa token new`, or a
-service account, written as kubernetes:NAMESPACE/ACCOUNT, where * is a wildcard.")]
+A caller has the permissions of all its roles. A member has one of these forms:
+  NAME                            a principal, as given to `balsa token new`
+  kubernetes:NAMESPACE/ACCOUNT    a service account, where * stands for any namespace or account
+  ISSUER:NAME                     a caller of an identity provider, where a final * stands for the rest of the name
+  group:ISSUER:GROUP              all callers in a group of an identity provider")]
     Put {
         /// Name of the role
         name: String,
@@ -79,6 +82,11 @@ pub enum TokenCommand {
         #[arg(long)]
         name: Option<String>,
     },
+    /// Print the token that this client authenticates with, after renewing that of `balsa login` if it is due
+    #[command(after_help = "\
+Examples:
+  curl -u \":$(balsa token print)\" https://balsa.example.com:3000/v1/whoami")]
+    Print,
 }
 
 fn rule(text: &str) -> Result<Rule, String> {

@@ -28,7 +28,7 @@ pub(in crate::cli) const GROUPS: [(&str, &[&str]); 9] = [
     ("Running services", &["exec", "register"]),
     ("History", &["history", "undo", "compact"]),
     ("Locks and leases", &["lock", "locks", "unlock", "elect", "lease"]),
-    ("Connection and access", &["context", "whoami", "principals", "role", "token"]),
+    ("Connection and access", &["context", "login", "logout", "whoami", "principals", "role", "token"]),
     (
         "Operating a cluster",
         &["status", "top", "du", "prefix", "members", "transfer", "feature-level", "backup", "restore"],

@@ -117,6 +117,11 @@ impl Args {
 }
 
 impl Command {
+    /// Returns whether the command sends the connection's token to a cluster.
+    pub(super) fn sends_token(&self) -> bool {
+        self.needs_one_cluster() || matches!(self, Command::Status(_))
+    }
+
     /// Returns whether the command must not run if the endpoints belong to different clusters. `balsa status`
     /// is exempt, because it reports such a mismatch itself.
     pub(super) fn needs_one_cluster(&self) -> bool {
@@ -127,6 +132,9 @@ impl Command {
             Command::FailoverTest(args) => !args.processes,
             Command::Status(_)
             | Command::Context { .. }
+            | Command::Login { .. }
+            | Command::Logout
+            | Command::Token { command: TokenCommand::Print }
             | Command::Complete { .. }
             | Command::Restore { .. }
             | Command::BenchBaseline
@@ -141,6 +149,10 @@ impl Command {
     fn connects(&self) -> bool {
         self.needs_one_cluster()
             || matches!(self, Command::Status(_) | Command::Clear { .. } | Command::Complete { .. })
+            || matches!(
+                self,
+                Command::Login { .. } | Command::Logout | Command::Token { command: TokenCommand::Print }
+            )
     }
 
     /// Returns whether the command can destroy much or cannot be undone, so that it names its cluster first.
@@ -532,6 +544,20 @@ The file is $BALSA_CONTEXTS_FILE, or else balsa/contexts.json in $XDG_CONFIG_HOM
         #[command(subcommand)]
         command: Option<ContextCommand>,
     },
+    /// Log in to the context's cluster through its identity provider
+    #[command(after_help = "\
+Examples:
+  balsa --context production login
+  balsa login sso                             choose one of several issuers
+
+Open the printed page in a browser on any device. The tokens are kept in private files beside the file of contexts, and
+every command renews them when they are due.")]
+    Login {
+        /// Name of the issuer [default: that of the last login, or the only one]
+        issuer: Option<String>,
+    },
+    /// Delete the context's login, and revoke its refresh token
+    Logout,
     /// Show the name that this client is authenticated as, and its permissions
     Whoami,
     /// List all principals: tokens, etcd users, certificates and service accounts, with their permissions

@@ -8,18 +8,22 @@ use balsa_wire::access::ListedToken;
 use balsa_wire::access::{PutRole, Right, RoleState, Roles, Rule};
 use balsa_wire::duration::format_days;
 use balsa_wire::problem::Code;
+use balsa_wire::roles::issuer_of;
 use balsa_wire::time;
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 /// The built-in role that every caller has, even without a token.
 const ANONYMOUS: &str = "anonymous";
 
 pub(super) async fn whoami(client: &Client, output: &Output) -> Result<(), CliError> {
-    let whoami = client.whoami().await?;
-    output.print_response(&whoami, || {
+    let caller = client.whoami_with_groups().await?;
+    output.print_response(&caller, || {
+        let whoami = &caller.whoami;
         let can = if whoami.admin { "administrator".to_owned() } else { rules(&whoami.allow) };
         let left = whoami.remaining_ms.map_or_else(String::new, |ms| format!("\tfor {}", roughly(ms)));
-        format!("{}\t{can}{left}", whoami.name)
+        let groups: String = caller.groups.groups.iter().map(|group| format!("\t{group}")).collect();
+        format!("{}\t{can}{left}{groups}", whoami.name)
     });
     Ok(())
 }
@@ -159,7 +163,24 @@ async fn put_role(
 ) -> Result<(), CliError> {
     let role = client.put_role_if(name, role, version).await?;
     output.print_response(&role, || role_line(&role));
+    warn_of_unknown_issuers(client, output, &role.members).await;
     Ok(())
+}
+
+/// Warns about members that no token can match, because their issuer's name is mistyped or not set up yet.
+async fn warn_of_unknown_issuers(client: &Client, output: &Output, members: &[String]) {
+    let named: BTreeSet<&str> = members.iter().filter_map(|member| issuer_of(member)).collect();
+    if named.is_empty() {
+        return;
+    }
+
+    // The role is saved, so a failure here is not the command's.
+    let Ok(known) = client.issuers().await else { return };
+    for name in named.into_iter().filter(|name| known.issuers.iter().all(|issuer| issuer.name != *name)) {
+        output.note(&format!(
+            "warning: this cluster has no issuer `{name}`, so its members in this role match nobody"
+        ));
+    }
 }
 
 fn allows_everything(rules: &[Rule]) -> bool {
@@ -184,14 +205,20 @@ async fn earlier_credentials(client: &Client, roles: &[RoleState]) -> Result<Opt
     }))
 }
 
-pub(super) async fn token(client: &Client, output: &Output, command: TokenCommand) -> Result<(), CliError> {
+pub(super) async fn token(
+    client: impl FnOnce() -> Result<Client, CliError>,
+    output: &Output,
+    command: TokenCommand,
+) -> Result<(), CliError> {
     match command {
+        TokenCommand::Print => super::login::print_token(output).await?,
         TokenCommand::List => {
-            let list = client.tokens_with_times().await?;
+            let list = client()?.tokens_with_times().await?;
             output
                 .print_response(&list, || list.tokens.iter().map(token_line).collect::<Vec<_>>().join("\n"));
         }
         TokenCommand::New { name, ttl } => {
+            let client = client()?;
             let created = client.new_token(&name, ttl).await?;
             output.print_response(&created, || created.token.clone());
             output.note(&format!("this is the only time that token {} is shown", created.id));
@@ -205,8 +232,8 @@ pub(super) async fn token(client: &Client, output: &Output, command: TokenComman
         }
         TokenCommand::Delete { id, name } => {
             let revoked = match (id, name) {
-                (Some(id), _) => client.revoke_token(&id).await?,
-                (None, name) => client.revoke_tokens_of(&name.unwrap_or_default()).await?,
+                (Some(id), _) => client()?.revoke_token(&id).await?,
+                (None, name) => client()?.revoke_tokens_of(&name.unwrap_or_default()).await?,
             };
             output.print_response(&revoked, || format!("revoked {}", revoked.revoked));
 

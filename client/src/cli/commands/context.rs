@@ -2,6 +2,7 @@
 
 use crate::cli::args::ContextCommand;
 use crate::cli::connection::context_file::{Context, Contexts};
+use crate::cli::connection::login::LoginFiles;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 use crate::cli::output::table::{Cell, table};
@@ -59,6 +60,9 @@ pub(super) async fn run(
         }
         ContextCommand::Remove { name } => {
             all.get(&name)?;
+            if let Some(files) = LoginFiles::of_context(&name) {
+                super::login::end_login(output, &files).await?;
+            }
             all.contexts.remove(&name);
             all.current.take_if(|current| *current == name);
             format!("removed {name}")

@@ -31,6 +31,7 @@ mod lock_holder;
 // Connection and access.
 mod access;
 mod context;
+mod login;
 mod principals;
 
 // Operating a cluster.
@@ -106,6 +107,9 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
     if let Command::Backup(args) = &command {
         backup::check(args)?;
     }
+    if command.sends_token() {
+        connection::login::keep_fresh().await;
+    }
     check_cluster(&command, client, output).await?;
 
     match command {
@@ -161,10 +165,12 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Context { command } => {
             context::run(output, command.unwrap_or(ContextCommand::List), &given, timeout).await?
         }
+        Command::Login { issuer } => login::log_in(output, issuer, timeout).await?,
+        Command::Logout => login::log_out(output).await?,
         Command::Whoami => access::whoami(&client()?, output).await?,
         Command::Principals => principals::list(&client()?, output).await?,
         Command::Role { command } => access::role(&client()?, output, command).await?,
-        Command::Token { command } => access::token(&client()?, output, command).await?,
+        Command::Token { command } => access::token(client, output, command).await?,
         Command::Status(args) => match identity::mismatch(&client()?).await {
             Some(mismatch) if args.check => return Err(CliError::Failed(mismatch)),
             // Show the other cluster, so that the user can decide whether to accept it.

@@ -4,12 +4,15 @@
 //! client of the process uses it, and so does every child process.
 
 pub(super) mod context_file;
+pub(super) mod login;
+pub(super) mod oauth;
 
 use super::error::CliError;
-use crate::credentials::{DEFAULTS, Defaults, set_variable};
+use crate::credentials::{DEFAULTS, Defaults, Renew, set_variable};
 use crate::expected_cluster::ExpectedCluster;
 use balsa_wire::address;
 use context_file::{Context, Contexts};
+use login::Renewal;
 use std::ffi::OsString;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -158,8 +161,9 @@ fn context_of_parent(endpoints: &str) -> Option<String> {
 /// Returns the credentials and the expected cluster for every client of this process.
 fn defaults(flags: &Flags<'_>, endpoints: &str, name: Option<&str>, context: Option<Context>) -> Defaults {
     let given = flags.cluster.map(str::to_owned).or_else(|| set_variable("BALSA_EXPECTED_CLUSTER"));
+    let renew: Option<Renew> = Some(|token_file| Box::pin(login::renew(token_file, Renewal::Due)));
     let Some(Context { endpoints: saved, ca, mut token_file, cluster }) = context else {
-        return Defaults { expected_cluster: given.map(ExpectedCluster::new), ..Defaults::default() };
+        return Defaults { expected_cluster: given.map(ExpectedCluster::new), renew, ..Defaults::default() };
     };
     let mut expected = given.or(cluster.clone()).map(ExpectedCluster::new);
 
@@ -175,7 +179,7 @@ fn defaults(flags: &Flags<'_>, endpoints: &str, name: Option<&str>, context: Opt
         Some(_) if is_elsewhere => token_file = None,
         Some(_) | None => {}
     }
-    Defaults { ca, token_file, expected_cluster: expected }
+    Defaults { ca, token_file, expected_cluster: expected, renew }
 }
 
 /// Returns the variables for a child process.

@@ -1,6 +1,7 @@
 //! Authentication and authorization errors.
 
 use super::service_accounts::ServiceAccounts;
+use super::signing_keys::PendingFetch;
 use balsa_store::access::{ANONYMOUS, end_of_prefix};
 use balsa_store::command::{Forbidden, Permission};
 use balsa_wire::access::{Needs, Right};
@@ -45,9 +46,22 @@ pub(crate) enum AccessError {
     /// The login token does not belong to a current password.
     #[error("this login has ended, because its password or the cluster key was replaced")]
     EndedLogin,
-    /// A Kubernetes service account token cannot be verified yet, because the signing keys are unknown.
-    #[error("the signing keys of the Kubernetes cluster {0}, so this token cannot be verified")]
-    Unverifiable(String),
+    /// An identity provider's token is invalid, and so would be the next one from the same source.
+    #[error("{0}")]
+    UnacceptableToken(String),
+    /// An identity provider's token has expired.
+    #[error("{0}")]
+    ExpiredToken(String),
+    /// A token cannot be verified yet, because its signing key is unknown.
+    #[error("the signing keys of {issuer} {why}, so this token cannot be verified")]
+    Unverifiable {
+        /// The token's issuer.
+        issuer: String,
+        /// The state of its keys.
+        why: String,
+        /// The fetch after which another attempt may succeed.
+        fetch: Option<PendingFetch>,
+    },
     /// The caller is authenticated but lacks a permission.
     #[error("`{name}` may not {what}; {may}")]
     Forbidden {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{ALL, Access, Rights, Scope};
+use super::{ALL, Access, Identity, Rights, Scope};
 use crate::command::{Caller, Forbidden, Operation, Permission, ReleaseLock};
 use crate::position::Position;
 use crate::tables::lease_table::{LeaseTable, LockRequest};
@@ -28,8 +28,7 @@ pub(crate) struct Effects<'a> {
     table: &'a LeaseTable,
     access: &'a Access,
     last_clear: u64,
-    /// The caller's name, or empty for an anonymous caller.
-    pub(crate) name: &'a str,
+    pub(crate) caller: Identity<'a>,
     pub(crate) rights: Arc<Rights>,
 }
 
@@ -40,9 +39,8 @@ impl<'a> Effects<'a> {
         position: &Position,
         caller: Option<&'a Caller>,
     ) -> Self {
-        let name = caller.map_or("", |caller| &caller.name);
         let rights = access.current_rights(caller, position.time_ms);
-        Effects { table, access, last_clear: position.last_clear, name, rights }
+        Effects { table, access, last_clear: position.last_clear, caller: Identity::of(caller), rights }
     }
 
     pub(crate) fn check(&self, operation: &Operation) -> Result<(), Forbidden> {
@@ -58,9 +56,9 @@ impl<'a> Effects<'a> {
     /// store reports such a lease as missing, and a 403 would reveal that it exists.
     fn check_revoke(&self, number: u64) -> Result<(), Forbidden> {
         let Some(lease) = self.table.lease(number).filter(|lease| !lease.ended) else { return Ok(()) };
-        let is_own = !lease.owner.is_empty() && lease.owner == self.name;
+        let is_own = !lease.owner.is_empty() && lease.owner == self.caller.name;
 
-        if is_own || self.access.rights_of(self.name).is_admin() {
+        if is_own || self.access.rights_of(self.caller).is_admin() {
             self.check_deleted(self.table.keys_of(number, self.last_clear))?;
         } else if !lease.owner.is_empty() {
             return Ok(());
@@ -73,13 +71,13 @@ impl<'a> Effects<'a> {
     /// Authorizes keeping the keys and locks of the caller's own lease alive. Only the node that receives a
     /// renewal checks this.
     pub(crate) fn check_renewal(&self, number: u64) -> Result<(), Forbidden> {
-        if self.table.lease(number).is_none_or(|lease| lease.ended || lease.owner != self.name) {
+        if self.table.lease(number).is_none_or(|lease| lease.ended || lease.owner != self.caller.name) {
             return Ok(());
         }
 
         // One key stands for all that the same rules cover, so that a large lease is as quick to check as a
         // small one.
-        let mut next = Some(Bytes::new()).filter(|_| !self.name.is_empty());
+        let mut next = Some(Bytes::new()).filter(|_| !self.caller.name.is_empty());
         while let Some(start) = next
             && let Some((key, _)) =
                 self.table.attachments_from(number, start).find(|(_, at)| *at > self.last_clear)
@@ -108,7 +106,7 @@ impl<'a> Effects<'a> {
 
         // Otherwise it ends the request's own lease, with all keys and locks that are attached to it.
         self.check_deleted(self.table.keys_of(request.lease, self.last_clear))?;
-        if !request.owner.is_empty() && request.owner == self.name {
+        if !request.owner.is_empty() && request.owner == self.caller.name {
             return Ok(());
         }
         self.check_released(request.lease)

@@ -1,6 +1,6 @@
 //! Role-based access control (RBAC): roles, tokens, users and the authorization of operations.
 //!
-//! A caller is identified by a name. A role lists names and grants them permissions on key prefixes.
+//! A caller has an [`Identity`]. A role lists members and grants them permissions on key prefixes.
 //! Permissions are additive, and every caller has those of the role `anonymous`. That role allows everything
 //! until it is changed.
 //!
@@ -9,6 +9,10 @@
 //! after its permission was revoked.
 
 pub(crate) mod effects;
+mod members;
+
+pub use crate::command::{Identity, KUBERNETES, issuer_of};
+pub use members::group_member;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
@@ -16,9 +20,10 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use bytes::Bytes;
 
+use self::members::Account;
 use crate::command::{
-    AddToken, Caller, Conditional, EtcdDelete, EtcdOpKind, EtcdTxn, Forbidden, Limit, Operation, Permission,
-    PutRole, RevokeTokens, Role, Rule, Span, Txn, TxnOpKind, TxnTest, User,
+    AddToken, Caller, Claims, Conditional, EtcdDelete, EtcdOpKind, EtcdTxn, Forbidden, Limit, Operation,
+    Permission, PutRole, RevokeTokens, Role, Rule, Span, Txn, TxnOpKind, TxnTest, User,
 };
 use crate::error::StoreError;
 use crate::format::rows::{self, TABLE_ROLES, TABLE_TOKENS, TABLE_USERS};
@@ -33,8 +38,6 @@ pub const ANONYMOUS: &str = "anonymous";
 pub const ADMIN: &str = "admin";
 /// The built-in administrators: `root` has presented the cluster key, and `local` is on the same machine.
 pub const ADMINISTRATORS: [&str; 2] = ["root", "local"];
-/// The prefix of the names of Kubernetes service accounts, which continue with `NAMESPACE/ACCOUNT`.
-pub const KUBERNETES: &str = "kubernetes:";
 
 /// The maximum number of roles.
 pub const ROLES_MAX: usize = 1_000;
@@ -79,13 +82,14 @@ pub struct Access {
     /// The tokens' expiry times in order, computed on first use.
     token_ends_ms: OnceLock<Vec<u64>>,
     users: Arc<BTreeMap<String, User>>,
-    /// All user names and service account patterns that any role lists. The map is shared, so that a token
-    /// change does not copy it.
+    /// All members that any role lists. The map is shared, so that a token change does not copy it.
     members: Arc<HashMap<String, Member>>,
+    /// The members of the form `ISSUER:START*`.
+    name_patterns: Arc<[String]>,
     anonymous: Arc<Rights>,
 }
 
-/// A user name, or a pattern of service accounts, that is listed in one or more roles.
+/// A name, a pattern or a group that is listed in one or more roles.
 #[derive(Debug, Default)]
 struct Member {
     roles: Vec<Arc<str>>,
@@ -114,6 +118,7 @@ impl Default for Access {
             token_ends_ms: OnceLock::new(),
             users: Arc::default(),
             members: Arc::default(),
+            name_patterns: Arc::default(),
             anonymous: Arc::clone(&EVERYTHING),
         };
         access.index_members();
@@ -179,11 +184,16 @@ impl Access {
     }
 
     /// Returns the permissions of a caller.
-    pub fn rights_of(&self, name: &str) -> Arc<Rights> {
+    pub fn rights_of<'a>(&self, identity: impl Into<Identity<'a>>) -> Arc<Rights> {
+        let Identity { name, claims } = identity.into();
+        if let Some(claims) = claims {
+            return Arc::new(self.find_rights_of_issued(name, claims));
+        }
+
         if ADMINISTRATORS.contains(&name) {
             return Arc::clone(&EVERYTHING);
         }
-        if let Some(member) = self.members.get(name) {
+        if let Some(member) = self.members.get(name).filter(|_| issuer_of(name).is_none()) {
             return Arc::clone(member.rights.get_or_init(|| Arc::new(self.find_rights_of(name))));
         }
 
@@ -192,6 +202,19 @@ impl Access {
             Some(_) => Arc::new(self.find_rights_of(name)),
             None => Arc::clone(&self.anonymous),
         }
+    }
+
+    /// Returns the permissions that a role member or a name has by itself, without the groups that a token
+    /// may add.
+    pub fn rights_of_member(&self, name: &str) -> Arc<Rights> {
+        let no_groups = Claims::default();
+        self.rights_of(Identity { name, claims: issuer_of(name).map(|_| &no_groups) })
+    }
+
+    /// Returns those of an issuer's claims about the caller `name` that some role depends on.
+    pub fn relevant_claims(&self, name: &str, claims: &Claims) -> Claims {
+        let is_listed = |group: &&String| self.members.contains_key(&group_member(name, group));
+        Claims { groups: claims.groups.iter().filter(is_listed).cloned().collect() }
     }
 
     /// Rebuilds the index of role members, in time linear in their number.
@@ -205,21 +228,38 @@ impl Access {
             }
         }
 
+        let is_name_pattern = |member: &&String| member.ends_with('*') && issuer_of(member).is_some();
+        self.name_patterns = members.keys().filter(is_name_pattern).cloned().collect();
         self.members = Arc::new(members);
         self.anonymous = Arc::new(self.find_rights_of(ANONYMOUS));
     }
 
     fn find_rights_of(&self, name: &str) -> Rights {
-        // A caller has the roles that list its name or a matching pattern, and `anonymous`.
         let account = Account::of(name);
         let patterns: Vec<String> = account.iter().flat_map(Account::patterns).collect();
-        let names = patterns.iter().map(String::as_str).chain([name]);
+        self.rights_of_members(patterns.iter().map(String::as_str).chain([name]), account.as_ref())
+    }
+
+    /// Computes the permissions of a caller that a token issuer has authenticated.
+    fn find_rights_of_issued(&self, name: &str, claims: &Claims) -> Rights {
+        let groups: Vec<String> = claims.groups.iter().map(|group| group_member(name, group)).collect();
+        let matches = |pattern: &&String| name.starts_with(&pattern[..pattern.len() - 1]);
+        let patterns = self.name_patterns.iter().filter(matches);
+        self.rights_of_members(patterns.chain(&groups).map(String::as_str).chain([name]), None)
+    }
+
+    /// Combines the roles that list any of these members, and `anonymous`.
+    fn rights_of_members<'a>(
+        &self,
+        names: impl Iterator<Item = &'a str>,
+        account: Option<&Account<'_>>,
+    ) -> Rights {
         let members = names.filter_map(|name| self.members.get(name));
         let roles: BTreeSet<&str> =
             members.flat_map(|member| &member.roles).map(|role| &**role).chain([ANONYMOUS]).collect();
 
         let rules = roles.iter().filter_map(|role| self.roles.get(*role)).flat_map(|role| &role.allow);
-        let rights = Rights::of(rules, account.as_ref());
+        let rights = Rights::of(rules, account);
         Rights { roles: roles.into_iter().map(str::to_owned).collect(), ..rights }
     }
 
@@ -238,7 +278,9 @@ impl Access {
     /// expired.
     pub(crate) fn current_rights(&self, caller: Option<&Caller>, now_ms: u64) -> Arc<Rights> {
         match caller {
-            Some(caller) if !self.has_invalid_token(caller, now_ms) => self.rights_of(&caller.name),
+            Some(caller) if !self.has_invalid_token(caller, now_ms) => {
+                self.rights_of(Identity::of(Some(caller)))
+            }
             _ => Arc::clone(&self.anonymous),
         }
     }
@@ -275,11 +317,13 @@ impl Access {
             "" => self.valid_tokens(&request.owner, now_ms).any(|(_, token)| token.added_at < index),
             id => self.is_valid(id, &request.owner, now_ms),
         };
-        let needs_no_token =
-            ADMINISTRATORS.contains(&&request.owner[..]) || request.owner.starts_with(KUBERNETES);
+        let owner = Identity { name: &request.owner, claims: request.claims.as_ref() };
+        let needs_no_token = ADMINISTRATORS.contains(&owner.name)
+            || owner.name.starts_with(KUBERNETES)
+            || owner.claims.is_some();
 
         let rights = if self.anonymous.is_admin || needs_no_token || has_token() {
-            self.rights_of(&request.owner)
+            self.rights_of(owner)
         } else {
             Arc::clone(&self.anonymous)
         };
@@ -377,26 +421,6 @@ impl Access {
     pub(crate) fn revoke_tokens(&mut self, revoke: &RevokeTokens) -> Vec<(String, Token)> {
         self.token_ends_ms.take();
         self.tokens.extract_if(.., |id, token| revoke.matches(id, &token.name)).collect()
-    }
-}
-
-/// A Kubernetes service account.
-struct Account<'a> {
-    namespace: &'a str,
-    account: &'a str,
-}
-
-impl<'a> Account<'a> {
-    fn of(name: &'a str) -> Option<Account<'a>> {
-        let (namespace, account) = name.strip_prefix(KUBERNETES)?.split_once('/')?;
-        Some(Account { namespace, account })
-    }
-
-    /// Returns the wildcard patterns (with `*`) that match this Kubernetes service account in a role's member
-    /// list.
-    fn patterns(&self) -> [String; 3] {
-        [(self.namespace, "*"), ("*", self.account), ("*", "*")]
-            .map(|(namespace, account)| format!("{KUBERNETES}{namespace}/{account}"))
     }
 }
 

@@ -16,6 +16,56 @@ pub struct Caller {
     /// the command was authorized.
     #[prost(uint64, tag = "3")]
     pub judged_at: u64,
+    /// Set if a token issuer has authenticated the caller, whose name is then `ISSUER:NAME`.
+    #[prost(message, optional, tag = "4")]
+    pub claims: Option<Claims>,
+}
+
+/// The statements of a token issuer about a caller, besides its name.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Claims {
+    /// The caller's groups, as the issuer names them. Those that no role lists may be omitted.
+    #[prost(string, repeated, tag = "1")]
+    pub groups: Vec<String>,
+}
+
+/// The prefix of the names of Kubernetes service accounts, which continue with `NAMESPACE/ACCOUNT`.
+pub const KUBERNETES: &str = "kubernetes:";
+/// The prefix of role members that are groups, which continue with `ISSUER:GROUP`.
+pub const GROUP: &str = "group:";
+
+/// The facts about a caller that determine its roles.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Identity<'a> {
+    /// The caller's name, or empty for an anonymous caller.
+    pub name: &'a str,
+    /// Set if a token issuer has authenticated the caller.
+    pub claims: Option<&'a Claims>,
+}
+
+impl<'a> Identity<'a> {
+    /// Returns the identity of a command's caller.
+    pub fn of(caller: Option<&'a Caller>) -> Identity<'a> {
+        caller.map_or_else(Identity::default, |caller| Identity {
+            name: &caller.name,
+            claims: caller.claims.as_ref(),
+        })
+    }
+}
+
+impl<'a, T: AsRef<str> + ?Sized> From<&'a T> for Identity<'a> {
+    fn from(name: &'a T) -> Identity<'a> {
+        Identity { name: name.as_ref(), claims: None }
+    }
+}
+
+/// Returns the token issuer that a role member or a caller's name refers to.
+pub fn issuer_of(name: &str) -> Option<&str> {
+    if name.starts_with(KUBERNETES) {
+        return None;
+    }
+    let (issuer, _) = name.strip_prefix(GROUP).unwrap_or(name).split_once(':')?;
+    Some(issuer)
 }
 
 /// A permission that a role can grant or an operation can require.

@@ -12,8 +12,8 @@ use prost::Message;
 
 use crate::level::{
     ACCESS_LEVEL, BULK_LEVEL, COUNTER_TTL_LEVEL, DECLARED_QUOTAS_LEVEL, ETCD_LEVEL, FEATURE_LEVEL,
-    FIRST_LEVEL, INCREMENT_LEVEL, LEASES_LEVEL, PREFIXES_LEVEL, RENEWAL_BATCHES_LEVEL, ROLE_CONDITIONS_LEVEL,
-    SHARES_LEVEL, TRANSACTIONS_LEVEL, USERS_LEVEL,
+    FIRST_LEVEL, INCREMENT_LEVEL, ISSUERS_LEVEL, LEASES_LEVEL, PREFIXES_LEVEL, RENEWAL_BATCHES_LEVEL,
+    ROLE_CONDITIONS_LEVEL, SHARES_LEVEL, TRANSACTIONS_LEVEL, USERS_LEVEL,
 };
 
 mod access;
@@ -48,10 +48,12 @@ pub fn encode_level_request(level: u32) -> Bytes {
     encode_at(level, &Command::of(Operation::SetFeatureLevel(SetFeatureLevel { level })))
 }
 
-/// Returns whether an encoded command is from [`encode_level_request`].
-pub fn is_level_request(encoded: &[u8]) -> bool {
+/// Returns whether an encoded command is an administrator's act that may raise the feature level: one from
+/// [`encode_level_request`], or a change of a role.
+pub fn may_raise_level(encoded: &[u8]) -> bool {
     let command = encoded.get(HEADER_BYTES..).and_then(|command| Command::decode(command).ok());
-    command.is_some_and(|command| matches!(command.operation, Some(Operation::SetFeatureLevel(_))))
+    let operation = command.and_then(|command| command.operation);
+    matches!(operation, Some(Operation::SetFeatureLevel(_) | Operation::PutRole(_)))
 }
 
 fn encode_at(level: u32, command: &Command) -> Bytes {
@@ -210,7 +212,9 @@ impl Command {
     /// Returns the lowest feature level at which this command may enter the log.
     pub fn required_level(&self) -> u32 {
         let level = self.operation.as_ref().map_or(FIRST_LEVEL, Operation::required_level);
-        if self.table_bytes_max.is_some() {
+        if self.caller.as_ref().is_some_and(|caller| caller.claims.is_some()) {
+            level.max(ISSUERS_LEVEL)
+        } else if self.table_bytes_max.is_some() {
             level.max(SHARES_LEVEL)
         } else if self.caller.is_some() {
             level.max(ACCESS_LEVEL)
@@ -407,6 +411,11 @@ impl Operation {
             Operation::Increment(Increment { ttl_ms: 0, .. }) => INCREMENT_LEVEL,
             Operation::Increment(_) => COUNTER_TTL_LEVEL,
             Operation::PutUser(_) => USERS_LEVEL,
+            Operation::PutRole(PutRole { role: Some(role), .. })
+                if role.members.iter().any(|member| issuer_of(member).is_some()) =>
+            {
+                ISSUERS_LEVEL
+            }
             Operation::PutRole(PutRole { role: Some(role), .. })
                 if role.allow.iter().any(|rule| rule.exact) =>
             {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Model;
 use super::batch::ModelLockRequest;
-use crate::access::{ADMIN, ANONYMOUS, end_of_prefix};
+use crate::access::{ADMIN, ANONYMOUS, Identity, end_of_prefix};
 use crate::command::{
     AccessChanged, Caller, Command, CommandResult, EtcdOpKind, Forbidden, Operation, Permission, PutRole,
     PutUser, RevokeTokens, Role, Rule, Span, TxnOpKind, TxnTest, User,
@@ -43,12 +43,12 @@ impl Model {
 
         // A command needs no check if nothing has changed since it was authorized, or if it is the cluster's
         // own.
-        let mut name = ANONYMOUS;
+        let mut identity = Identity::from(ANONYMOUS);
         if let Some(caller) = &command.caller {
             if caller.judged_at == self.access {
                 return None;
             }
-            name = self.authenticated(caller);
+            identity = self.authenticated(caller);
         } else if matches!(
             operation,
             Operation::Compact(_)
@@ -62,12 +62,13 @@ impl Model {
         // From `EFFECTS_LEVEL`, `lock` can replace the `write` that `needs` asks for.
         if matches!(operation, Operation::GrantLease(_))
             && self.checks_effects()
-            && self.may(name, Permission::Lock, &None)
+            && self.may(identity, Permission::Lock, &None)
         {
             return None;
         }
 
-        let (can, range) = needs(operation).into_iter().find(|(can, range)| !self.may(name, *can, range))?;
+        let (can, range) =
+            needs(operation).into_iter().find(|(can, range)| !self.may(identity, *can, range))?;
         let (start, end) = range.unwrap_or_default();
         Some(Forbidden { can: can as i32, start, end })
     }
@@ -80,11 +81,11 @@ impl Model {
         token.name == name && (token.ends_ms == 0 || token.ends_ms > self.time_ms)
     }
 
-    /// Returns the caller's name, or `anonymous` if its token is no longer valid.
-    fn authenticated<'a>(&self, caller: &'a Caller) -> &'a str {
+    /// Returns the caller's identity, or `anonymous` if its token is no longer valid.
+    fn authenticated<'a>(&self, caller: &'a Caller) -> Identity<'a> {
         let is_valid = self.tokens.get(&caller.token).is_some_and(|token| self.is_valid(token, &caller.name));
         let is_valid = is_valid || self.is_password(&caller.token, &caller.name);
-        if caller.token.is_empty() || is_valid { &caller.name } else { ANONYMOUS }
+        if caller.token.is_empty() || is_valid { Identity::of(Some(caller)) } else { ANONYMOUS.into() }
     }
 
     fn is_password(&self, id: &str, name: &str) -> bool {
@@ -94,8 +95,8 @@ impl Model {
     /// Returns the first permission that the caller lacks on the keys and locks that ending a lease or lock
     /// would delete or release.
     pub(super) fn missing_for_effects(&self, command: &Command) -> Option<Forbidden> {
-        let caller_name = command.caller.as_ref().map_or("", |caller| &caller.name);
-        let name = command.caller.as_ref().map_or(ANONYMOUS, |caller| self.authenticated(caller));
+        let caller = Identity::of(command.caller.as_ref());
+        let identity = command.caller.as_ref().map_or(ANONYMOUS.into(), |caller| self.authenticated(caller));
 
         // Ending a lease needs `write` on its keys, and `lock` on its locks unless the lease is the caller's
         // own.
@@ -106,7 +107,7 @@ impl Model {
                 .map(|(key, _)| (Permission::Write, key))
         };
         let locks_of = |lease: u64, owner: &str| {
-            let is_foreign = owner.is_empty() || owner != caller_name;
+            let is_foreign = owner.is_empty() || owner != caller.name;
             let mut locks = BTreeMap::new();
             for (lock, queue) in &self.locks {
                 let requests = queue.iter().filter(|(_, request)| is_foreign && request.lease == lease);
@@ -119,7 +120,7 @@ impl Model {
             match command.operation.as_ref().filter(|_| self.checks_effects())? {
                 Operation::RevokeLease(revoke) => {
                     let owner = &self.leases.get(&revoke.lease).filter(|lease| !lease.ended)?.owner;
-                    if (!owner.is_empty() && owner == caller_name) || self.is_admin(caller_name) {
+                    if (!owner.is_empty() && owner == caller.name) || self.is_admin(caller) {
                         keys_of(revoke.lease).chain(locks_of(revoke.lease, owner)).collect()
                     } else {
                         locks_of(revoke.lease, owner).filter(|_| owner.is_empty()).collect()
@@ -138,16 +139,16 @@ impl Model {
             };
 
         // The error names the key or lock only if the caller may read it.
-        let (can, key) = needs.into_iter().find(|(can, key)| !self.may_access_key(name, *can, key))?;
-        if !self.may_access_key(name, Permission::Read, key) {
+        let (can, key) = needs.into_iter().find(|(can, key)| !self.may_access_key(identity, *can, key))?;
+        if !self.may_access_key(identity, Permission::Read, key) {
             return Some(Forbidden::undisclosed(can));
         }
         Some(Forbidden { can: can as i32, start: key.clone(), end: Some([key, &b"\0"[..]].concat().into()) })
     }
 
-    /// Returns the rules that give the named caller a permission.
-    fn rules(&self, name: &str, can: Permission) -> Vec<&Rule> {
-        let is_member = |role: &Role| role.members.iter().any(|member| member == name);
+    /// Returns the rules that give a caller a permission.
+    fn rules(&self, caller: Identity<'_>, can: Permission) -> Vec<&Rule> {
+        let is_member = |role: &Role| role.members.iter().any(|member| stands_for(member, caller));
         let roles = self.roles.iter().filter(|(role, content)| *role == ANONYMOUS || is_member(content));
         let rules = roles.flat_map(|(_, role)| &role.allow);
         let allows =
@@ -155,13 +156,13 @@ impl Model {
         rules.filter(allows).collect()
     }
 
-    pub(super) fn is_admin(&self, name: &str) -> bool {
-        matches!(name, "root" | "local")
-            || self.rules(name, Permission::Admin).iter().any(|rule| rule.prefix.is_empty() && !rule.exact)
+    pub(super) fn is_admin(&self, caller: Identity<'_>) -> bool {
+        matches!(caller.name, "root" | "local")
+            || self.rules(caller, Permission::Admin).iter().any(|rule| rule.prefix.is_empty() && !rule.exact)
     }
 
-    pub(super) fn may_access_key(&self, name: &str, can: Permission, key: &Bytes) -> bool {
-        self.may(name, can, &Some((key.clone(), Some([key, &b"\0"[..]].concat().into()))))
+    pub(super) fn may_access_key(&self, caller: Identity<'_>, can: Permission, key: &Bytes) -> bool {
+        self.may(caller, can, &Some((key.clone(), Some([key, &b"\0"[..]].concat().into()))))
     }
 
     /// Returns whether a lock waiter is still authorized to hold the lock.
@@ -172,23 +173,25 @@ impl Model {
         });
         let has_token = has_token || self.is_password(&request.token_id, &request.owner);
 
-        let needs_no_token =
-            matches!(&request.owner[..], "root" | "local") || request.owner.starts_with("kubernetes:");
-        let principal = if has_token || needs_no_token { &request.owner } else { ANONYMOUS };
+        let needs_no_token = matches!(&request.owner[..], "root" | "local")
+            || request.owner.starts_with("kubernetes:")
+            || request.claims.is_some();
+        let owner = Identity { name: &request.owner, claims: request.claims.as_ref() };
+        let principal = if has_token || needs_no_token { owner } else { ANONYMOUS.into() };
         self.may_access_key(principal, Permission::Lock, name)
             && (request.key.is_empty() || self.may_access_key(principal, Permission::Write, &request.key))
     }
 
-    fn may(&self, name: &str, can: Permission, range: &Option<(Bytes, Option<Bytes>)>) -> bool {
-        let some = |can| !self.rules(name, can).is_empty();
+    fn may(&self, caller: Identity<'_>, can: Permission, range: &Option<(Bytes, Option<Bytes>)>) -> bool {
+        let some = |can| !self.rules(caller, can).is_empty();
         match (can, range) {
-            _ if self.is_admin(name) => true,
+            _ if self.is_admin(caller) => true,
             (Permission::Admin, _) => false,
             (Permission::Anything, _) => {
                 some(Permission::Read) || some(Permission::Write) || some(Permission::Lock)
             }
             (_, None) => some(can),
-            (_, Some((start, end))) => covers(&self.rules(name, can), start, end.as_ref()),
+            (_, Some((start, end))) => covers(&self.rules(caller, can), start, end.as_ref()),
         }
     }
 
@@ -267,6 +270,20 @@ impl Model {
             self.sessions.retain(|_, session| session.owner != put.name);
         }
         before.is_some()
+    }
+}
+
+/// Returns whether a role's member stands for a caller.
+fn stands_for(member: &str, caller: Identity<'_>) -> bool {
+    let Some(claims) = caller.claims else { return member == caller.name && !member.contains(':') };
+    let Some((issuer, name)) = caller.name.split_once(':') else { return false };
+
+    match member.split_once(':') {
+        Some(("group", group)) => claims.groups.iter().any(|own| group == format!("{issuer}:{own}")),
+        Some((listed_issuer, listed)) if listed_issuer == issuer => {
+            listed.strip_suffix('*').map_or(listed == name, |start| name.starts_with(start))
+        }
+        _ => false,
     }
 }
 

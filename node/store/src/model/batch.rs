@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Model;
+use crate::access::Identity;
 use crate::command::{
-    AcquireLock, CommandResult, DeleteRange, Expired, GrantLease, LeaseActive, LeaseRevoked, LeasesKept,
-    Limit, LimitReached, LockBusy, LockQueued, LockReleased, NoLease, Operation, Permission, RangeDeleted,
-    RejectReason, ReleaseLock, Reply, RevokeLease, TXN_RESULT_BYTES_MAX, Txn, TxnCondition, TxnDone, TxnGot,
-    TxnItem, TxnItems, TxnOp, TxnOpKind, TxnRange, TxnRejected, TxnResultKind, TxnTest, Value,
+    AcquireLock, Claims, CommandResult, DeleteRange, Expired, GrantLease, LeaseActive, LeaseRevoked,
+    LeasesKept, Limit, LimitReached, LockBusy, LockQueued, LockReleased, NoLease, Operation, Permission,
+    RangeDeleted, RejectReason, ReleaseLock, Reply, RevokeLease, TXN_RESULT_BYTES_MAX, Txn, TxnCondition,
+    TxnDone, TxnGot, TxnItem, TxnItems, TxnOp, TxnOpKind, TxnRange, TxnRejected, TxnResultKind, TxnTest,
+    Value,
 };
 use crate::level::{SHARES_LEVEL, UNOWNED_LEASES_LEVEL};
 use crate::store::txn::{results, value_matches};
@@ -51,6 +53,8 @@ pub struct ModelLockRequest {
     pub owner: String,
     /// The ID of the access token that the caller presented when it requested the lock; empty if unknown.
     pub token_id: String,
+    /// The caller's claims, if a token issuer has authenticated it.
+    pub claims: Option<Claims>,
 }
 
 /// The new value, content type and lease of a key, or `None` for a deletion.
@@ -61,24 +65,23 @@ impl Model {
         &mut self,
         index: u64,
         operation: &Operation,
-        caller_name: &str,
+        caller: Identity<'_>,
     ) -> CommandResult {
         match operation {
-            Operation::Txn(txn) => self.txn(txn, caller_name),
-            Operation::Increment(increment) => self.increment(index, increment, caller_name),
+            Operation::Txn(txn) => self.txn(txn, caller),
+            Operation::Increment(increment) => self.increment(index, increment, caller),
             Operation::Bulk(bulk) => self.bulk(bulk),
-            Operation::EtcdTxn(txn) => self.etcd_txn(txn, caller_name),
+            Operation::EtcdTxn(txn) => self.etcd_txn(txn, caller),
             Operation::DeleteRange(range) => self.delete_range(range),
-            Operation::GrantLease(grant) => self.grant(index, grant, caller_name),
-            Operation::KeepLease(keep) => self.renew(keep.lease, caller_name),
+            Operation::GrantLease(grant) => self.grant(index, grant, caller),
+            Operation::KeepLease(keep) => self.renew(keep.lease, caller),
             Operation::KeepLeases(keep) => {
-                let reply =
-                    |lease: &u64| Reply { result: Some(self.renew(*lease, caller_name)), replayed: false };
+                let reply = |lease: &u64| Reply { result: Some(self.renew(*lease, caller)), replayed: false };
                 CommandResult::LeasesKept(LeasesKept { replies: keep.leases.iter().map(reply).collect() })
             }
-            Operation::RevokeLease(revoke) => self.revoke(revoke, caller_name),
+            Operation::RevokeLease(revoke) => self.revoke(revoke, caller),
             Operation::Expire(expire) => self.expire(expire.limit as usize),
-            Operation::AcquireLock(acquire) => self.acquire(index, acquire, caller_name),
+            Operation::AcquireLock(acquire) => self.acquire(index, acquire, caller),
             Operation::ReleaseLock(release) => self.release(release),
             other => panic!("{other:?} changes one thing"),
         }
@@ -95,21 +98,21 @@ impl Model {
         CommandResult::RangeDeleted(RangeDeleted { deleted, next, revision: self.revision })
     }
 
-    fn grant(&mut self, index: u64, grant: &GrantLease, caller_name: &str) -> CommandResult {
+    fn grant(&mut self, index: u64, grant: &GrantLease, caller: Identity<'_>) -> CommandResult {
         let lease = if grant.number == 0 { index } else { grant.number };
         if self.leases.contains_key(&lease) {
             return CommandResult::Rejection(RejectReason::LeaseExists.into());
         }
 
-        match self.begin_lease(lease, grant.ttl_ms, false, caller_name) {
+        match self.begin_lease(lease, grant.ttl_ms, false, caller) {
             Ok(()) => CommandResult::LeaseActive(LeaseActive { lease, ttl_ms: grant.ttl_ms }),
             Err(limit) => limit_reached(limit),
         }
     }
 
-    fn revoke(&mut self, revoke: &RevokeLease, caller_name: &str) -> CommandResult {
+    fn revoke(&mut self, revoke: &RevokeLease, caller: Identity<'_>) -> CommandResult {
         let lease = revoke.lease;
-        if !self.is_active(lease) || !self.may_use(lease, caller_name) {
+        if !self.is_active(lease) || !self.may_use(lease, caller) {
             return no_lease(lease, "");
         }
 
@@ -133,18 +136,19 @@ impl Model {
         CommandResult::LockReleased(LockReleased { released, held, revision: self.revision })
     }
 
-    fn renew(&mut self, number: u64, caller_name: &str) -> CommandResult {
+    fn renew(&mut self, number: u64, caller: Identity<'_>) -> CommandResult {
         let now_ms = self.time_ms;
-        let is_owned = self.may_use(number, caller_name);
+        let is_owned = self.may_use(number, caller);
 
         // An administrator does not become the owner, unless everyone is an administrator.
-        let claims =
-            self.feature_level < UNOWNED_LEASES_LEVEL || self.is_admin("") || !self.is_admin(caller_name);
+        let claims = self.feature_level < UNOWNED_LEASES_LEVEL
+            || self.is_admin(Identity::default())
+            || !self.is_admin(caller);
 
         match self.leases.get_mut(&number).filter(|lease| is_owned && !lease.ended) {
             Some(lease) => {
                 if lease.owner.is_empty() && claims {
-                    lease.owner = caller_name.to_owned();
+                    lease.owner = caller.name.to_owned();
                 }
                 lease.deadline_ms = now_ms + lease.ttl_ms;
                 CommandResult::LeaseActive(LeaseActive { lease: number, ttl_ms: lease.ttl_ms })
@@ -205,26 +209,26 @@ impl Model {
         self.leases.get(&lease).is_some_and(|lease| !lease.ended)
     }
 
-    fn may_use(&self, lease: u64, caller_name: &str) -> bool {
+    fn may_use(&self, lease: u64, caller: Identity<'_>) -> bool {
         let may_write = |lease: &ModelLease| {
             let mut keys = lease.keys.iter().filter(|(_, attached)| **attached > self.cleared);
-            keys.all(|(key, _)| self.may_access_key(caller_name, Permission::Write, key))
+            keys.all(|(key, _)| self.may_access_key(caller, Permission::Write, key))
         };
         let is_usable = |lease: &ModelLease| match &lease.owner[..] {
             "" => may_write(lease),
-            owner => owner == caller_name,
+            owner => owner == caller.name,
         };
-        self.leases.get(&lease).is_some_and(|lease| self.is_admin(caller_name) || is_usable(lease))
+        self.leases.get(&lease).is_some_and(|lease| self.is_admin(caller) || is_usable(lease))
     }
 
-    pub(super) fn usable(&self, lease: u64, caller_name: &str) -> bool {
+    pub(super) fn usable(&self, lease: u64, caller: Identity<'_>) -> bool {
         self.leases.get(&lease).is_some_and(|lease| !lease.ended && !lease.of_key)
-            && self.may_use(lease, caller_name)
+            && self.may_use(lease, caller)
     }
 
-    pub(super) fn check_key_limit(&self, more: usize, caller_name: &str) -> Result<(), Limit> {
+    pub(super) fn check_key_limit(&self, more: usize, caller: Identity<'_>) -> Result<(), Limit> {
         let keys = self.leases.values().map(|lease| (&lease.owner[..], lease.keys.len()));
-        if self.has_share(keys, caller_name, more, self.config.leased_key_limit) {
+        if self.has_share(keys, caller.name, more, self.config.leased_key_limit) {
             Ok(())
         } else {
             Err(Limit::LeasedKeys)
@@ -236,19 +240,19 @@ impl Model {
         number: u64,
         ttl_ms: u64,
         of_key: bool,
-        caller_name: &str,
+        caller: Identity<'_>,
     ) -> Result<(), Limit> {
         let leases = self.leases.values().map(|lease| (&lease.owner[..], 1));
-        if !self.has_share(leases, caller_name, 1, self.config.lease_limit) {
+        if !self.has_share(leases, caller.name, 1, self.config.lease_limit) {
             return Err(Limit::Leases);
         }
-        self.start_lease(number, ttl_ms, of_key, caller_name);
+        self.start_lease(number, ttl_ms, of_key, caller);
         Ok(())
     }
 
-    fn start_lease(&mut self, number: u64, ttl_ms: u64, of_key: bool, caller_name: &str) {
+    fn start_lease(&mut self, number: u64, ttl_ms: u64, of_key: bool, caller: Identity<'_>) {
         let deadline_ms = self.time_ms + ttl_ms;
-        let owner = caller_name.to_owned();
+        let owner = caller.name.to_owned();
         let lease = ModelLease { ttl_ms, deadline_ms, of_key, ended: false, owner, keys: BTreeMap::new() };
         self.leases.insert(number, lease);
     }
@@ -259,16 +263,16 @@ impl Model {
         index: u64,
         lease: u64,
         ttl_ms: u64,
-        caller_name: &str,
+        caller: Identity<'_>,
     ) -> Result<u64, CommandResult> {
         if lease == 0 && ttl_ms == 0 {
             return Ok(0);
         }
-        self.check_key_limit(1, caller_name).map_err(limit_reached)?;
+        self.check_key_limit(1, caller).map_err(limit_reached)?;
         if ttl_ms != 0 {
-            return self.begin_lease(index, ttl_ms, true, caller_name).map(|()| index).map_err(limit_reached);
+            return self.begin_lease(index, ttl_ms, true, caller).map(|()| index).map_err(limit_reached);
         }
-        if self.usable(lease, caller_name) { Ok(lease) } else { Err(no_lease(lease, "")) }
+        if self.usable(lease, caller) { Ok(lease) } else { Err(no_lease(lease, "")) }
     }
 
     /// Attaches a changed key to a lease (0 for none), and detaches it from any other lease.
@@ -373,10 +377,10 @@ impl Model {
         self.locks.get(name)?.keys().next().copied()
     }
 
-    fn acquire(&mut self, index: u64, acquire: &AcquireLock, caller_name: &str) -> CommandResult {
+    fn acquire(&mut self, index: u64, acquire: &AcquireLock, caller: Identity<'_>) -> CommandResult {
         let ttl_ms = match acquire.lease {
             0 => acquire.ttl_ms,
-            lease if self.usable(lease, caller_name) => self.leases[&lease].ttl_ms,
+            lease if self.usable(lease, caller) => self.leases[&lease].ttl_ms,
             lease => return no_lease(lease, ""),
         };
 
@@ -395,12 +399,12 @@ impl Model {
                 .values()
                 .map(|request| (&request.owner[..], name.len() + request.key.len() + request.value.len()))
         });
-        if !self.has_share(sizes.clone().map(|(owner, _)| (owner, 1)), caller_name, 1, self.config.lock_limit)
-            || !self.has_share(sizes.clone(), caller_name, request_bytes, self.config.lock_bytes_limit)
+        if !self.has_share(sizes.clone().map(|(owner, _)| (owner, 1)), caller.name, 1, self.config.lock_limit)
+            || !self.has_share(sizes.clone(), caller.name, request_bytes, self.config.lock_bytes_limit)
         {
             return limit_reached(Limit::Locks);
         }
-        let own_bytes: usize = sizes.filter(|(owner, _)| *owner == caller_name).map(|(_, bytes)| bytes).sum();
+        let own_bytes: usize = sizes.filter(|(owner, _)| *owner == caller.name).map(|(_, bytes)| bytes).sum();
         if let Err(rejected) = self.check_lock(&acquire.key, &acquire.value, own_bytes + request_bytes) {
             return rejected;
         }
@@ -414,8 +418,9 @@ impl Model {
             key: acquire.key.clone(),
             value: acquire.value.clone(),
             held: false,
-            owner: caller_name.to_owned(),
+            owner: caller.name.to_owned(),
             token_id: String::new(),
+            claims: caller.claims.cloned(),
         };
         self.locks.entry(acquire.name.clone()).or_default().insert(index, request);
 
@@ -432,7 +437,7 @@ impl Model {
         request.held = true;
         let request = request.clone();
         if request.lease == token {
-            self.start_lease(token, request.ttl_ms, false, &request.owner);
+            self.start_lease(token, request.ttl_ms, false, (&request.owner).into());
         }
         if !request.key.is_empty() {
             writes.insert(request.key, Some((request.value, None, request.lease)));
@@ -508,7 +513,7 @@ impl Model {
         }
     }
 
-    fn txn(&mut self, txn: &Txn, caller_name: &str) -> CommandResult {
+    fn txn(&mut self, txn: &Txn, caller: Identity<'_>) -> CommandResult {
         if let Err(rejected) = txn.check() {
             return CommandResult::TxnRejected(rejected);
         }
@@ -529,7 +534,7 @@ impl Model {
         for (at, op) in ops.iter().enumerate() {
             match &op.kind {
                 Some(TxnOpKind::Put(put)) => {
-                    if put.lease != 0 && !self.usable(put.lease, caller_name) {
+                    if put.lease != 0 && !self.usable(put.lease, caller) {
                         return no_lease(put.lease, &format!("/{branch}/{at}/put/lease"));
                     }
                     let new = (put.value.clone(), put.content_type.clone(), put.lease);
@@ -543,7 +548,7 @@ impl Model {
         }
 
         let leased = writes.values().flatten().filter(|(_, _, lease)| *lease != 0).count();
-        if let Err(limit) = self.check_key_limit(leased, caller_name) {
+        if let Err(limit) = self.check_key_limit(leased, caller) {
             return limit_reached(limit);
         }
         if let Err(rejected) = self.check_quotas(&writes) {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::Model;
 use super::batch::{Write, limit_reached, no_lease};
+use crate::access::Identity;
 use crate::command::{
     CommandResult, ConditionalDone, EtcdDelete, EtcdDeleteDone, EtcdOp, EtcdOpKind, EtcdOpResult,
     EtcdOpResultKind, EtcdPut, EtcdPutDone, EtcdTxn, EtcdTxnDone, RejectReason, Rejection, Select, Selected,
@@ -19,20 +20,15 @@ struct Executor<'a> {
     keys: BTreeMap<Bytes, Value>,
     writes: BTreeMap<Bytes, Write>,
     bytes: usize,
-    caller_name: &'a str,
+    caller: Identity<'a>,
 }
 
 impl Model {
-    pub(super) fn etcd_txn(&mut self, txn: &EtcdTxn, caller_name: &str) -> CommandResult {
+    pub(super) fn etcd_txn(&mut self, txn: &EtcdTxn, caller: Identity<'_>) -> CommandResult {
         self.revision = self.revision.max(txn.revision_min);
 
-        let mut executor = Executor {
-            before: self,
-            keys: self.keys.clone(),
-            writes: BTreeMap::new(),
-            bytes: 0,
-            caller_name,
-        };
+        let mut executor =
+            Executor { before: self, keys: self.keys.clone(), writes: BTreeMap::new(), bytes: 0, caller };
         let results = match executor.check(&txn.steps).and_then(|()| executor.run(&txn.steps)) {
             Ok(results) => results,
             Err(rejected) => return rejected,
@@ -40,7 +36,7 @@ impl Model {
 
         let writes = executor.writes;
         let leased = writes.values().flatten().filter(|(_, _, lease)| *lease != 0).count();
-        if let Err(limit) = self.check_key_limit(leased, caller_name) {
+        if let Err(limit) = self.check_key_limit(leased, caller) {
             return limit_reached(limit);
         }
         if let Err(rejected) = self.check_quotas(&writes) {
@@ -91,7 +87,7 @@ impl Executor<'_> {
                     if (put.keep_value || put.keep_lease) && !keys.contains_key(&put.key) {
                         return Err(rejection(RejectReason::NoKey));
                     }
-                    if put.lease != 0 && !put.keep_lease && !self.before.usable(put.lease, self.caller_name) {
+                    if put.lease != 0 && !put.keep_lease && !self.before.usable(put.lease, self.caller) {
                         return Err(no_lease(put.lease, ""));
                     }
                 }

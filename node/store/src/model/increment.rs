@@ -1,6 +1,7 @@
 //! The model of counters.
 
 use super::Model;
+use crate::access::Identity;
 use crate::command::{CommandResult, Increment, Incremented, NotACounter, Value};
 
 impl Model {
@@ -8,7 +9,7 @@ impl Model {
         &mut self,
         index: u64,
         increment: &Increment,
-        caller_name: &str,
+        caller: Identity<'_>,
     ) -> CommandResult {
         let Increment { key, by, ttl_ms } = increment;
         let old = self.keys.get(key).cloned().unwrap_or(Value { value: "0".into(), ..Value::default() });
@@ -32,7 +33,7 @@ impl Model {
         let lease = if self.keys.contains_key(key) {
             old.lease
         } else {
-            match self.lease_for_put(index, 0, *ttl_ms, caller_name) {
+            match self.lease_for_put(index, 0, *ttl_ms, caller) {
                 Ok(lease) => lease,
                 Err(rejected) => return rejected,
             }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::access::Identity;
 use crate::command::{
     ClearDone, Command, CommandResult, Compact, Condition, ConditionKind, Delete, DeleteDone, Nothing,
     Operation, PreconditionFailed, Put, PutDone, Reply, RequestId, Role, SessionOpened, SetFeatureLevel,
@@ -134,15 +135,15 @@ impl Model {
         {
             return reply_with(CommandResult::Forbidden(missing));
         }
-        let caller_name = command.caller.as_ref().map_or("", |caller| &caller.name);
+        let caller = Identity::of(command.caller.as_ref());
         let Some(operation) = &command.operation else { panic!("a command without an operation") };
-        let rejected = command.request.as_ref().and_then(|request| self.admit(request, command, caller_name));
-        if let Some(reply) = rejected.or_else(|| self.lack_of_space(command, caller_name).map(reply_with)) {
+        let rejected = command.request.as_ref().and_then(|request| self.admit(request, command, caller));
+        if let Some(reply) = rejected.or_else(|| self.lack_of_space(command, caller.name).map(reply_with)) {
             return reply;
         }
 
         let revision_before = self.revision;
-        let reply = reply_with(self.operate(index, operation, caller_name));
+        let reply = reply_with(self.operate(index, operation, caller));
         if self.revision > revision_before {
             self.stamp(command);
         }
@@ -217,7 +218,7 @@ impl Model {
     }
 
     /// Returns the reply to a request that is a retry or cannot be recorded.
-    fn admit(&mut self, request: &RequestId, command: &Command, caller_name: &str) -> Option<Reply> {
+    fn admit(&mut self, request: &RequestId, command: &Command, caller: Identity<'_>) -> Option<Reply> {
         let may_record = match request {
             RequestId::Key(id) => {
                 if let Some(recorded) = self.replies.get(&id.key) {
@@ -230,7 +231,7 @@ impl Model {
             RequestId::Session(id) => {
                 let expired = Some(reply_with(CommandResult::SessionExpired(Nothing {})));
                 let is_usable =
-                    |session: &&mut ModelSession| session.owner.is_empty() || session.owner == caller_name;
+                    |session: &&mut ModelSession| session.owner.is_empty() || session.owner == caller.name;
                 let Some(session) = self.sessions.get_mut(&id.session).filter(is_usable) else {
                     return expired;
                 };
@@ -299,12 +300,12 @@ impl Model {
         self.past.entry(key.clone()).or_default().insert(self.revision, value);
     }
 
-    fn operate(&mut self, index: u64, operation: &Operation, caller_name: &str) -> CommandResult {
+    fn operate(&mut self, index: u64, operation: &Operation, caller: Identity<'_>) -> CommandResult {
         match operation {
-            Operation::Put(put) => self.put(index, put, caller_name),
+            Operation::Put(put) => self.put(index, put, caller),
             Operation::Delete(delete) => self.delete(delete),
             Operation::Clear(_) => self.clear(),
-            Operation::OpenSession(_) => self.open_session(index, caller_name),
+            Operation::OpenSession(_) => self.open_session(index, caller),
             Operation::Compact(compact) => self.compact(compact.revision),
             Operation::CompactKept(compact) => {
                 let all = self.prefixes.values_mut().filter_map(|state| state.kept.as_mut());
@@ -322,11 +323,11 @@ impl Model {
             | Operation::AddToken(_)
             | Operation::RevokeTokens(_)
             | Operation::PutUser(_)) => self.change_access(index, access),
-            other => self.operate_batch(index, other, caller_name),
+            other => self.operate_batch(index, other, caller),
         }
     }
 
-    fn put(&mut self, index: u64, put: &Put, caller_name: &str) -> CommandResult {
+    fn put(&mut self, index: u64, put: &Put, caller: Identity<'_>) -> CommandResult {
         let current = self.keys.get(&put.key).cloned();
         if let Some(failed) = failed_precondition(&put.condition, current.as_ref()) {
             return failed;
@@ -338,7 +339,7 @@ impl Model {
         let lease = if put.keep_lease {
             current.as_ref().map_or(0, |value| value.lease)
         } else {
-            match self.lease_for_put(index, put.lease, put.ttl_ms, caller_name) {
+            match self.lease_for_put(index, put.lease, put.ttl_ms, caller) {
                 Ok(lease) => lease,
                 Err(rejected) => return rejected,
             }
@@ -379,19 +380,18 @@ impl Model {
         CommandResult::Clear(ClearDone { deleted, revision: self.revision })
     }
 
-    fn open_session(&mut self, index: u64, caller_name: &str) -> CommandResult {
+    fn open_session(&mut self, index: u64, caller: Identity<'_>) -> CommandResult {
         // Under this quota, a caller must leave as many sessions free as it already has.
-        let has_quota =
-            (EFFECTS_LEVEL..SHARES_LEVEL).contains(&self.feature_level) && !self.is_admin(caller_name);
+        let has_quota = (EFFECTS_LEVEL..SHARES_LEVEL).contains(&self.feature_level) && !self.is_admin(caller);
         let reserved =
-            self.sessions.values().filter(|session| has_quota && session.owner == caller_name).count();
+            self.sessions.values().filter(|session| has_quota && session.owner == caller.name).count();
         let sessions = self.sessions.values().map(|session| (&session.owner[..], 1));
-        if !self.has_share(sessions, caller_name, 1 + reserved, self.config.session_limit) {
+        if !self.has_share(sessions, caller.name, 1 + reserved, self.config.session_limit) {
             return CommandResult::ReplyTableFull(Nothing {});
         }
 
         let session =
-            ModelSession { owner: caller_name.to_owned(), used_ms: self.time_ms, ..ModelSession::default() };
+            ModelSession { owner: caller.name.to_owned(), used_ms: self.time_ms, ..ModelSession::default() };
         self.sessions.insert(index, session);
         CommandResult::SessionOpened(SessionOpened { session: index })
     }

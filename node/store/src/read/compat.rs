@@ -54,7 +54,7 @@ impl View {
                         !request.key.is_empty()
                             && effects.rights.check(Permission::Write, Scope::One(&request.key)).is_err()
                     };
-                    request.owner != effects.name && may_delete_more
+                    request.owner != effects.caller.name && may_delete_more
                 })
             }
             // A log entry that names no caller is always authorized again when it is applied.

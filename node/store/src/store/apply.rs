@@ -8,6 +8,7 @@ use prost::Message;
 
 use super::batch::{limit_reached, no_lease};
 use super::{Store, system_tables};
+use crate::access::Identity;
 use crate::access::effects::Effects;
 use crate::command::{
     AccessChanged, AddToken, Caller, ClearDone, CommandResult, Compact, Condition, ConditionKind, Delete,
@@ -81,34 +82,34 @@ impl Store {
     ) -> Result<Reply, ApplyError> {
         check_supported(index, operation)?;
 
-        let caller_name = caller.map_or("", |caller| &caller.name);
         let token_id = caller.map_or("", |caller| &caller.token);
+        let caller = Identity::of(caller);
         let is_full = |table| {
-            table_bytes_max.is_some_and(|max| self.table_space.bytes_of(table, caller_name) as u64 >= max)
+            table_bytes_max.is_some_and(|max| self.table_space.bytes_of(table, caller.name) as u64 >= max)
         };
 
         let result = match operation {
             Operation::GrantLease(_) if is_full(Table::Leases) => Ok(limit_reached(Limit::Leases)),
             Operation::AcquireLock(_) if is_full(Table::Locks) => Ok(limit_reached(Limit::Locks)),
-            Operation::Put(put) => self.put(index, put, caller_name),
+            Operation::Put(put) => self.put(index, put, caller),
             Operation::Delete(delete) => self.delete(delete),
-            Operation::Increment(increment) => self.increment(index, increment, caller_name),
+            Operation::Increment(increment) => self.increment(index, increment, caller),
             Operation::Clear(_) => self.clear(),
-            Operation::OpenSession(_) => self.open_session(index, caller_name),
+            Operation::OpenSession(_) => self.open_session(index, caller),
             Operation::Compact(compact) => self.compact(compact),
             Operation::CompactKept(compact) => self.compact_kept(compact),
             Operation::PutPrefixRule(put) => self.put_prefix_rule(index, put),
             Operation::SetFeatureLevel(set) => Ok(self.set_feature_level(set)),
-            Operation::Txn(txn) => self.run_txn(txn, caller_name),
+            Operation::Txn(txn) => self.run_txn(txn, caller),
             Operation::Bulk(bulk) => self.write_bulk(bulk),
-            Operation::EtcdTxn(txn) => self.run_etcd_txn(txn, caller_name),
+            Operation::EtcdTxn(txn) => self.run_etcd_txn(txn, caller),
             Operation::DeleteRange(range) => self.delete_range(range),
-            Operation::GrantLease(grant) => Ok(self.grant_lease(index, grant, caller_name)),
-            Operation::KeepLease(keep) => Ok(self.keep_lease(keep, caller_name)),
-            Operation::KeepLeases(keep) => Ok(self.keep_leases(keep, caller_name)),
-            Operation::RevokeLease(revoke) => self.revoke_lease(revoke, caller_name),
+            Operation::GrantLease(grant) => Ok(self.grant_lease(index, grant, caller)),
+            Operation::KeepLease(keep) => Ok(self.keep_lease(keep, caller)),
+            Operation::KeepLeases(keep) => Ok(self.keep_leases(keep, caller)),
+            Operation::RevokeLease(revoke) => self.revoke_lease(revoke, caller),
             Operation::Expire(expire) => self.expire_due(expire),
-            Operation::AcquireLock(acquire) => self.acquire_lock(index, acquire, caller_name, token_id),
+            Operation::AcquireLock(acquire) => self.acquire_lock(index, acquire, caller, token_id),
             Operation::ReleaseLock(release) => self.release_lock(release),
             Operation::PutRole(_)
             | Operation::AddToken(_)
@@ -153,11 +154,11 @@ impl Store {
         &mut self,
         index: u64,
         put: &Put,
-        caller_name: &str,
+        caller: Identity<'_>,
     ) -> Result<CommandResult, StoreError> {
         // Fast path: neither the command nor a quota needs the old value.
         if put.is_blind() && !self.prefixes.is_counted(&put.key) {
-            let lease = match self.lease_for_put(index, put, caller_name) {
+            let lease = match self.lease_for_put(index, put, caller) {
                 Ok(lease) => lease,
                 Err(rejected) => return Ok(rejected),
             };
@@ -183,7 +184,7 @@ impl Store {
         let lease = if put.keep_lease {
             current.as_ref().map_or(0, |row| row.lease)
         } else {
-            match self.lease_for_put(index, put, caller_name) {
+            match self.lease_for_put(index, put, caller) {
                 Ok(lease) => lease,
                 Err(rejected) => return Ok(rejected),
             }
@@ -205,21 +206,21 @@ impl Store {
 
     /// Returns the lease to attach the key to (0 for none), or the reply that rejects the put. For a put with
     /// a TTL, grants a lease whose number is `index`.
-    fn lease_for_put(&mut self, index: u64, put: &Put, caller_name: &str) -> Result<u64, CommandResult> {
+    fn lease_for_put(&mut self, index: u64, put: &Put, caller: Identity<'_>) -> Result<u64, CommandResult> {
         if put.lease == 0 && put.ttl_ms == 0 {
             return Ok(0);
         }
-        self.leases.check_key_limit(self.claimant(caller_name), 1).map_err(limit_reached)?;
+        self.leases.check_key_limit(self.claimant(caller.name), 1).map_err(limit_reached)?;
 
         if put.ttl_ms == 0 {
-            let is_usable = self.usable_lease(put.lease, caller_name).is_some();
+            let is_usable = self.usable_lease(put.lease, caller).is_some();
             return if is_usable { Ok(put.lease) } else { Err(no_lease(put.lease)) };
         }
 
-        self.leases.check_lease_limit(self.claimant(caller_name)).map_err(limit_reached)?;
+        self.leases.check_lease_limit(self.claimant(caller.name)).map_err(limit_reached)?;
         let now_ms = self.position.time_ms;
         let mut system = system_tables!(self);
-        self.leases.grant(&mut system, now_ms, index, put.ttl_ms, LeaseKind::OfKey, caller_name);
+        self.leases.grant(&mut system, now_ms, index, put.ttl_ms, LeaseKind::OfKey, caller.name);
         Ok(index)
     }
 
@@ -408,12 +409,12 @@ impl Store {
         self.active.key_count.apply_to(frozen.apply_to(self.durable.live_keys, 0), 0)
     }
 
-    fn open_session(&mut self, index: u64, caller_name: &str) -> Result<CommandResult, StoreError> {
-        let claimant = self.claimant(caller_name);
+    fn open_session(&mut self, index: u64, caller: Identity<'_>) -> Result<CommandResult, StoreError> {
+        let claimant = self.claimant(caller.name);
 
         // From `SHARES_LEVEL`, the caller's share of the table replaces this quota.
         let has_quota = (EFFECTS_LEVEL..SHARES_LEVEL).contains(&claimant.level)
-            && !self.access.rights_of(caller_name).is_admin();
+            && !self.access.rights_of(caller).is_admin();
 
         let mut system = system_tables!(self);
         // The log entry's index becomes the session's number, because it is unique and the same on every

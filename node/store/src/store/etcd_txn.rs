@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::Store;
 use super::batch::{Staged, limit_reached};
+use crate::access::Identity;
 use crate::command::{CommandResult, EtcdOp, EtcdTxn, EtcdTxnDone, NoLease, Value};
 use crate::error::StoreError;
 use crate::mvcc::overlay::Counters;
@@ -17,12 +18,12 @@ impl Store {
     pub(crate) fn run_etcd_txn(
         &mut self,
         txn: &EtcdTxn,
-        caller_name: &str,
+        caller: Identity<'_>,
     ) -> Result<CommandResult, StoreError> {
         self.position.revision = self.position.revision.max(txn.revision_min);
 
         let before = self.applied_view();
-        match self.run_and_commit(&before, &txn.steps, caller_name) {
+        match self.run_and_commit(&before, &txn.steps, caller) {
             Ok(result) => Ok(result),
             Err(EtcdTxnError::RejectReason(reason)) => Ok(CommandResult::Rejection(reason.into())),
             Err(EtcdTxnError::NoLease(lease)) => {
@@ -48,14 +49,14 @@ impl Store {
         &mut self,
         before: &View,
         steps: &[EtcdOp],
-        caller_name: &str,
+        caller: Identity<'_>,
     ) -> Result<CommandResult, EtcdTxnError> {
-        let has_lease = |lease: u64| self.usable_lease(lease, caller_name).is_some();
+        let has_lease = |lease: u64| self.usable_lease(lease, caller).is_some();
         let (results, written) = before.run_logged(steps, &has_lease)?;
 
         let leased =
             written.values().filter_map(|write| write.value.as_ref()).filter(|value| value.lease != 0);
-        if let Err(limit) = self.leases.check_key_limit(self.claimant(caller_name), leased.count()) {
+        if let Err(limit) = self.leases.check_key_limit(self.claimant(caller.name), leased.count()) {
             return Ok(limit_reached(limit));
         }
 

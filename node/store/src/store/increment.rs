@@ -1,6 +1,7 @@
 //! The increment of a counter, which is stored as an ordinary put.
 
 use super::Store;
+use crate::access::Identity;
 use crate::command::{CommandResult, Increment, Incremented, Put};
 use crate::error::StoreError;
 use crate::mvcc::layers::Values;
@@ -10,7 +11,7 @@ impl Store {
         &mut self,
         index: u64,
         increment: &Increment,
-        caller_name: &str,
+        caller: Identity<'_>,
     ) -> Result<CommandResult, StoreError> {
         let old =
             self.current(&increment.key, Values::Wanted)?.filter(|row| row.is_live(self.position.last_clear));
@@ -29,7 +30,7 @@ impl Store {
             ttl_ms: if exists { 0 } else { increment.ttl_ms },
             ..Put::default()
         };
-        Ok(match self.put(index, &put, caller_name)? {
+        Ok(match self.put(index, &put, caller)? {
             CommandResult::Put(done) => {
                 CommandResult::Incremented(Incremented { revision: done.revision, value })
             }

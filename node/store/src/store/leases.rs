@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::batch::{Staged, Staging, limit_reached, no_lease};
 use super::{Store, system_tables};
+use crate::access::Identity;
 use crate::access::Scope;
 use crate::command::{
     AcquireLock, CommandResult, Expire, Expired, GrantLease, KeepLease, KeepLeases, LeaseActive,
@@ -29,29 +30,34 @@ struct ExpiryBudget {
 }
 
 impl Store {
-    pub(crate) fn grant_lease(&mut self, index: u64, grant: &GrantLease, caller_name: &str) -> CommandResult {
+    pub(crate) fn grant_lease(
+        &mut self,
+        index: u64,
+        grant: &GrantLease,
+        caller: Identity<'_>,
+    ) -> CommandResult {
         let lease = if grant.number == 0 { index } else { grant.number };
         if self.leases.table.lease(lease).is_some() {
             return CommandResult::Rejection(RejectReason::LeaseExists.into());
         }
-        if let Err(limit) = self.leases.check_lease_limit(self.claimant(caller_name)) {
+        if let Err(limit) = self.leases.check_lease_limit(self.claimant(caller.name)) {
             return limit_reached(limit);
         }
 
         let now_ms = self.position.time_ms;
         let mut system = system_tables!(self);
-        self.leases.grant(&mut system, now_ms, lease, grant.ttl_ms, LeaseKind::Granted, caller_name);
+        self.leases.grant(&mut system, now_ms, lease, grant.ttl_ms, LeaseKind::Granted, caller.name);
         CommandResult::LeaseActive(LeaseActive { lease, ttl_ms: grant.ttl_ms })
     }
 
     /// Returns whether a caller may use a lease. The caller must be an administrator, own the lease, or, if
     /// the lease has no owner yet, have write permission on all its keys.
-    fn may_use(&self, number: u64, owner: &str, caller_name: &str) -> bool {
-        if !owner.is_empty() && owner == caller_name {
+    fn may_use(&self, number: u64, owner: &str, caller: Identity<'_>) -> bool {
+        if !owner.is_empty() && owner == caller.name {
             return true;
         }
 
-        let rights = self.access.rights_of(caller_name);
+        let rights = self.access.rights_of(caller);
         if rights.is_admin() {
             return true;
         }
@@ -66,14 +72,14 @@ impl Store {
     }
 
     /// Returns the lease if this caller may attach keys and locks to it.
-    pub(crate) fn usable_lease(&self, number: u64, caller_name: &str) -> Option<Lease> {
-        self.leases.usable(number).filter(|lease| self.may_use(number, &lease.owner, caller_name))
+    pub(crate) fn usable_lease(&self, number: u64, caller: Identity<'_>) -> Option<Lease> {
+        self.leases.usable(number).filter(|lease| self.may_use(number, &lease.owner, caller))
     }
 
     /// Renews a lease. A lease that the caller may not use is reported as missing.
-    pub(crate) fn keep_lease(&mut self, keep: &KeepLease, caller_name: &str) -> CommandResult {
+    pub(crate) fn keep_lease(&mut self, keep: &KeepLease, caller: Identity<'_>) -> CommandResult {
         let lease = keep.lease;
-        let usable = self.leases.active(lease).filter(|found| self.may_use(lease, &found.owner, caller_name));
+        let usable = self.leases.active(lease).filter(|found| self.may_use(lease, &found.owner, caller));
         let Some(found) = usable else { return no_lease(lease) };
         let renewed = LeaseActive { lease, ttl_ms: found.ttl_ms };
 
@@ -81,16 +87,16 @@ impl Store {
         let leaves_unowned = found.owner.is_empty()
             && self.position.level() >= UNOWNED_LEASES_LEVEL
             && !self.access.anonymous().is_admin()
-            && self.access.rights_of(caller_name).is_admin();
-        let claiming_name = if leaves_unowned { "" } else { caller_name };
+            && self.access.rights_of(caller).is_admin();
+        let claiming_name = if leaves_unowned { "" } else { caller.name };
 
         let mut system = system_tables!(self);
         self.leases.keep(&mut system, self.position.time_ms, lease, found, claiming_name);
         CommandResult::LeaseActive(renewed)
     }
 
-    pub(crate) fn keep_leases(&mut self, keep: &KeepLeases, caller_name: &str) -> CommandResult {
-        let results = keep.leases.iter().map(|&lease| self.keep_lease(&KeepLease { lease }, caller_name));
+    pub(crate) fn keep_leases(&mut self, keep: &KeepLeases, caller: Identity<'_>) -> CommandResult {
+        let results = keep.leases.iter().map(|&lease| self.keep_lease(&KeepLease { lease }, caller));
         let replies = results.map(|result| Reply { result: Some(result), replayed: false }).collect();
         CommandResult::LeasesKept(LeasesKept { replies })
     }
@@ -98,10 +104,10 @@ impl Store {
     pub(crate) fn revoke_lease(
         &mut self,
         revoke: &RevokeLease,
-        caller_name: &str,
+        caller: Identity<'_>,
     ) -> Result<CommandResult, StoreError> {
         let lease = revoke.lease;
-        if !self.leases.active(lease).is_some_and(|found| self.may_use(lease, &found.owner, caller_name)) {
+        if !self.leases.active(lease).is_some_and(|found| self.may_use(lease, &found.owner, caller)) {
             return Ok(no_lease(lease));
         }
 
@@ -214,12 +220,12 @@ impl Store {
         &mut self,
         index: u64,
         acquire: &AcquireLock,
-        caller_name: &str,
+        caller: Identity<'_>,
         token_id: &str,
     ) -> Result<CommandResult, StoreError> {
         let ttl_ms = match acquire.lease {
             0 => acquire.ttl_ms,
-            lease => match self.usable_lease(lease, caller_name) {
+            lease => match self.usable_lease(lease, caller) {
                 Some(lease) => lease.ttl_ms,
                 None => return Ok(no_lease(lease)),
             },
@@ -238,10 +244,10 @@ impl Store {
         let request = LockRequest {
             ttl_ms,
             token_id,
-            ..LockRequest::new(acquire, index, self.position.time_ms, caller_name)
+            ..LockRequest::new(acquire, index, self.position.time_ms, caller)
         };
 
-        if let Err(limit) = self.leases.check_lock_limit(self.claimant(caller_name), &request) {
+        if let Err(limit) = self.leases.check_lock_limit(self.claimant(caller.name), &request) {
             return Ok(limit_reached(limit));
         }
         if let Some(rejected) = self.lock_quota_rejection(&request)? {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::Store;
 use super::batch::{Staged, Staging, limit_reached};
+use crate::access::Identity;
 use crate::command::{
     CommandResult, NoLease, Nothing, TXN_RANGE_ITEMS_MAX, TXN_RESULT_BYTES_MAX, Txn, TxnCondition, TxnDone,
     TxnGot, TxnItem, TxnItems, TxnOp, TxnOpKind, TxnRange, TxnRejected, TxnResult, TxnResultKind, TxnTest,
@@ -57,7 +58,7 @@ impl Store {
     }
 
     /// Applies a transaction. Nothing is written until all checks have passed.
-    pub(crate) fn run_txn(&mut self, txn: &Txn, caller_name: &str) -> Result<CommandResult, StoreError> {
+    pub(crate) fn run_txn(&mut self, txn: &Txn, caller: Identity<'_>) -> Result<CommandResult, StoreError> {
         if let Err(rejected) = txn.check() {
             return Ok(CommandResult::TxnRejected(rejected));
         }
@@ -79,7 +80,7 @@ impl Store {
         for (at, op) in ops.iter().enumerate() {
             match &op.kind {
                 Some(TxnOpKind::Put(put)) => {
-                    if put.lease != 0 && self.usable_lease(put.lease, caller_name).is_none() {
+                    if put.lease != 0 && self.usable_lease(put.lease, caller).is_none() {
                         let path = format!("/{branch}/{at}/put/lease");
                         return Ok(CommandResult::NoLease(NoLease { lease: put.lease, path }));
                     }
@@ -95,7 +96,7 @@ impl Store {
             }
         }
 
-        if let Err(limit) = self.leases.check_key_limit(self.claimant(caller_name), leased) {
+        if let Err(limit) = self.leases.check_key_limit(self.claimant(caller.name), leased) {
             return Ok(limit_reached(limit));
         }
         let lengths = staged.iter().map(|(key, change)| (key, change.value_len()));

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use crossbeam_skiplist::SkipMap;
 use crossbeam_skiplist::map::Entry;
 
-use crate::command::AcquireLock;
+use crate::command::{AcquireLock, Claims, Identity};
 
 /// The purpose of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
@@ -86,10 +86,13 @@ pub(crate) struct LockRequest {
     /// none, or if the feature level was below [`crate::EFFECTS_LEVEL`].
     #[prost(string, tag = "11")]
     pub(crate) token_id: String,
+    /// The caller's claims, if a token issuer has authenticated it.
+    #[prost(message, optional, tag = "12")]
+    pub(crate) claims: Option<Claims>,
 }
 
 impl LockRequest {
-    pub(crate) fn new(acquire: &AcquireLock, token: u64, now_ms: u64, caller_name: &str) -> LockRequest {
+    pub(crate) fn new(acquire: &AcquireLock, token: u64, now_ms: u64, caller: Identity<'_>) -> LockRequest {
         // Copy the bytes: slices would keep the whole log entry and its neighbours in memory.
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         LockRequest {
@@ -100,10 +103,11 @@ impl LockRequest {
             key: own(&acquire.key),
             value: own(&acquire.value),
             held: false,
-            owner: caller_name.to_owned(),
+            owner: caller.name.to_owned(),
             holder: acquire.holder.clone(),
             held_since_ms: 0,
             token_id: String::new(),
+            claims: caller.claims.cloned(),
         }
     }
 

@@ -98,7 +98,7 @@ impl Fixture {
 /// Returns a caller that was authorized before the latest role change, so that the store authorizes it again.
 fn caller(name: &str) -> Option<Caller> {
     let token = if matches!(name, "web" | "other") { name } else { "" };
-    (name != "anonymous").then(|| Caller { name: name.into(), token: token.into(), judged_at: 0 })
+    (name != "anonymous").then(|| Caller { name: name.into(), token: token.into(), ..Caller::default() })
 }
 
 fn add_token(id: &str, name: &str) -> Operation {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 pub(super) fn operations() -> Vec<Operation> {
     vec![
         whoami(),
+        list_issuers(),
         put_role(),
         list_roles(),
         get_role(),
@@ -40,6 +41,16 @@ fn whoami() -> Operation {
         json!({
             "name": "web", "roles": ["shop"], "admin": false,
             "allow": [{ "prefix": "shop/", "can": ["read", "write", "lock"] }], "remaining_ms": 86_400_000,
+        }),
+    )
+}
+
+fn list_issuers() -> Operation {
+    Operation::new("GET", Route::Issuers, "Access", "listIssuers", "List the identity providers").response(
+        "The issuers whose tokens this node accepts",
+        "Issuers",
+        json!({
+            "issuers": [{ "name": "sso", "url": "https://sso.example.com", "audience": "balsa", "client_id": "balsa" }],
         }),
     )
 }

@@ -85,6 +85,8 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<cluster::ReadyAnswer>(&mut all);
     derive::<problem::Problem>(&mut all);
     derive::<access::Whoami>(&mut all);
+    derive::<access::CallerGroups>(&mut all);
+    derive::<balsa_wire::issuers::Issuers>(&mut all);
     derive::<access::PutRole>(&mut all);
     derive::<access::Roles>(&mut all);
     derive::<access::RoleDeleted>(&mut all);
@@ -137,6 +139,7 @@ pub(super) fn all() -> Map<String, Value> {
         ("HolderDetails", "LockHolder"),
         ("HolderDetails", "HeldLock"),
         ("TokenTimes", "Token"),
+        ("CallerGroups", "Whoami"),
     ] {
         if let Value::Object(more) = all[of]["properties"].clone() {
             for (member, schema) in more {

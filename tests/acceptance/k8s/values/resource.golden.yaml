@@ -369,7 +369,7 @@ spec:
         app.kubernetes.io/component: node
       annotations:
         kubectl.kubernetes.io/default-container: balsa
-        balsa.kv/template-hash: "e8a58c56c3a3a054"
+        balsa.kv/template-hash: "95bce6ab5b2ca279"
         balsa.kv/follows-roles: "true"
     spec:
       serviceAccountName: balsa
@@ -442,6 +442,8 @@ spec:
               value: /etc/balsa/tls
             - name: BALSA_ETCD_CLIENT_CA
               value: /etc/balsa/tls/ca.crt
+            - name: BALSA_ISSUERS
+              value: "{\"sso\":{\"audience\":\"balsa\",\"groupsClaim\":\"groups\",\"url\":\"https://127.0.0.1:1/realms/a\"}}"
             - name: BALSA_ROLES
               value: "{\"anonymous\":{}}"
             - name: AWS_CA_BUNDLE

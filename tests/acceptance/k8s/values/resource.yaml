@@ -14,6 +14,7 @@ security:
   closed: true
   tlsSecret: tls
   clientCA: ca
+  issuers: {sso: {url: "https://127.0.0.1:1/realms/a", audience: balsa, groupsClaim: groups}}
   roles: {shop: {allow: [{prefix: shop/, can: [read]}], members: ["kubernetes:shop/web"]}}
 backup: {to: "s3://b/", secret: s3, region: lab, caConfigMap: ca, keySecret: key, interval: 15m, retention: daily=30}
 restore: {from: "s3://b/", allowEmpty: true}

@@ -42,7 +42,7 @@ fn authorize(command: Command, name: &str, view: &View) -> Result<Command, Forbi
     if let Some(operation) = &command.operation {
         view.access().rights_of(name).authorize(operation)?;
     }
-    let caller = command::Caller { name: name.to_owned(), token: String::new(), judged_at };
+    let caller = command::Caller { name: name.to_owned(), judged_at, ..command::Caller::default() };
     Ok(Command { caller: (judged_at != 0).then_some(caller), ..command })
 }
 

@@ -2,7 +2,6 @@
 //!
 //! Every backup is a multipart upload, which the store shows only once it is complete.
 
-mod certificates;
 mod environment;
 mod failure;
 mod listing;

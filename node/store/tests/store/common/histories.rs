@@ -4,11 +4,11 @@ use super::{KEYS, clear, command, compact, text};
 
 use balsa_store::FEATURE_LEVEL;
 use balsa_store::command::{
-    AcquireLock, AddToken, Bulk, BulkChange, COUNTER_MAX, Caller, Clear, Command, Compact, CompactKept,
-    CompareTarget, Comparison, Condition, ConditionKind, Conditional, Delete, DeleteRange, EtcdDelete,
-    EtcdOp, EtcdOpKind, EtcdPut, EtcdTxn, Expire, GrantLease, IdempotencyKey, Increment, KeepLease,
-    KeepLeases, Nothing, OpenSession, Operation, Permission, PrefixRule, Put, PutPrefixRule, PutRole,
-    PutUser, ReleaseLock, RequestId, RevokeLease, RevokeTokens, Role, Rule, Select, SessionRequest,
+    AcquireLock, AddToken, Bulk, BulkChange, COUNTER_MAX, Caller, Claims, Clear, Command, Compact,
+    CompactKept, CompareTarget, Comparison, Condition, ConditionKind, Conditional, Delete, DeleteRange,
+    EtcdDelete, EtcdOp, EtcdOpKind, EtcdPut, EtcdTxn, Expire, GrantLease, IdempotencyKey, Increment,
+    KeepLease, KeepLeases, Nothing, OpenSession, Operation, Permission, PrefixRule, Put, PutPrefixRule,
+    PutRole, PutUser, ReleaseLock, RequestId, RevokeLease, RevokeTokens, Role, Rule, Select, SessionRequest,
     SetFeatureLevel, Span, Txn, TxnCondition, TxnOp, TxnOpKind, TxnPut, TxnRange, TxnTest, TxnValue,
     Unchanged, User,
 };
@@ -262,6 +262,9 @@ fn any_operation() -> impl Strategy<Value = Operation> {
 }
 
 const NAMES: [&str; 4] = ["web", "db", "ops", "root"];
+const ISSUED_NAMES: [&str; 4] = ["sso:al", "sso:alice", "ci:al", "sso:group:sso:dev"];
+const ISSUED_MEMBERS: [&str; 7] =
+    ["sso:al", "sso:al*", "sso:ali*", "ci:*", "group:sso:dev", "group:sso:ops", "group:ci:dev"];
 
 fn any_change_of_access() -> impl Strategy<Value = Operation> {
     let name = || prop::sample::select(NAMES.to_vec()).prop_map(str::to_owned);
@@ -279,7 +282,8 @@ fn any_change_of_access() -> impl Strategy<Value = Operation> {
         can,
         exact,
     });
-    let role = (prop::collection::vec(rule, 0..4), prop::collection::vec(name(), 0..3));
+    let member = prop_oneof![name(), prop::sample::select(ISSUED_MEMBERS.to_vec()).prop_map(str::to_owned)];
+    let role = (prop::collection::vec(rule, 0..4), prop::collection::vec(member, 0..4));
     let role = role.prop_map(|(allow, members)| Role { allow, members });
     let role_name = prop::sample::select(vec!["anonymous", "anonymous", "admin", "shop", "ci"]);
     prop_oneof![
@@ -304,11 +308,27 @@ fn any_caller() -> impl Strategy<Value = Option<Caller>> {
         prop::sample::select(vec!["", "", "1", "2", "password", "first password"]),
         0u64..3,
     );
-    prop::option::of(caller.prop_map(|(name, token, judged_at)| Caller {
+    let stored = caller.prop_map(|(name, token, judged_at)| Caller {
         name: name.to_owned(),
         token: token.to_owned(),
         judged_at,
-    }))
+        claims: None,
+    });
+
+    let groups = prop::sample::subsequence(vec!["dev".to_owned(), "ops".to_owned()], 0..=2);
+    let issued = (prop::sample::select(ISSUED_NAMES.to_vec()), groups, 0u64..3).prop_map(
+        |(name, groups, judged_at)| Caller {
+            name: name.to_owned(),
+            judged_at,
+            claims: Some(Claims { groups }),
+            ..Caller::default()
+        },
+    );
+
+    // A client certificate can have a name that looks like an issuer's.
+    let certificate = prop::sample::select(ISSUED_MEMBERS.to_vec())
+        .prop_map(|name| Caller { name: name.to_owned(), ..Caller::default() });
+    prop::option::of(prop_oneof![6 => stored, 3 => issued, 1 => certificate])
 }
 
 fn any_request() -> impl Strategy<Value = Option<RequestId>> {

@@ -4,7 +4,7 @@
 //! being asked.
 
 use super::transport::{Authorization, Transport};
-use super::{Bucket, certificates, failure};
+use super::{Bucket, failure};
 use crate::{Error, ErrorKind};
 use balsa_wire::secrets::text_of;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
@@ -115,7 +115,7 @@ pub(super) fn builder(bucket: &Bucket, variables: Variables<'_>) -> Result<Amazo
         return Err(missing(&format!("{KEY_ID} and {SECRET} are")));
     }
 
-    let tls = certificates::config(first(variables, &["AWS_CA_BUNDLE"]))?;
+    let tls = tls_config(first(variables, &["AWS_CA_BUNDLE"]))?;
     let builder = AmazonS3Builder::new()
         .with_bucket_name(&bucket.name)
         .with_region(&bucket.region)
@@ -192,4 +192,16 @@ fn with_credentials(
 
 fn missing(what: &str) -> Error {
     Error::new(ErrorKind::Credentials, format!("there are no S3 credentials: {what} not set"))
+}
+
+/// Returns a TLS configuration that also trusts the certificates in the file `bundle`.
+fn tls_config(bundle: Option<String>) -> Result<rustls::ClientConfig, Error> {
+    let Some(path) = bundle else { return balsa_https::tls_config(None).map_err(failure::setup) };
+
+    // A certificate in place of its path would fill the message.
+    let unusable = |why: &dyn std::fmt::Display| {
+        Error::new(ErrorKind::Settings, format!("cannot use the file in AWS_CA_BUNDLE ({path:.200}): {why}"))
+    };
+    let pem = balsa_wire::secrets::text_of(&std::fs::read(&path).map_err(|error| unusable(&error))?);
+    balsa_https::tls_config(Some(&pem)).map_err(|error| unusable(&error))
 }

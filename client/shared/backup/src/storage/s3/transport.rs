@@ -13,8 +13,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
     HttpService,
 };
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::{Client, ClientBuilder, redirect};
+use reqwest::{Client, ClientBuilder};
 use rustls::ClientConfig;
 use std::fmt;
 use std::time::Duration;
@@ -85,24 +84,10 @@ impl Transport {
 }
 
 fn builder(tls: &ClientConfig, timeout: Duration) -> ClientBuilder {
-    Client::builder()
-        .tls_backend_preconfigured(tls.clone())
-        .user_agent(concat!("balsa/", env!("CARGO_PKG_VERSION")))
-        .dns_resolver(Resolver)
-        .redirect(redirect::Policy::none())
+    balsa_https::client_builder(tls)
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(timeout)
         .pool_idle_timeout(IDLE_TIMEOUT)
-}
-
-/// The system's resolver, with names under `.localhost`.
-struct Resolver;
-
-impl Resolve for Resolver {
-    fn resolve(&self, name: Name) -> Resolving {
-        let lookup = tokio::task::spawn_blocking(move || balsa_sys::lookup_host(name.as_str(), 0));
-        Box::pin(async { Ok(Box::new(lookup.await??.into_iter()) as Addrs) })
-    }
 }
 
 impl fmt::Debug for Transport {

@@ -1,10 +1,7 @@
-//! Verification of a store's certificate. Like the AWS CLI, it also accepts the results of the usual
+//! Verification of a server's certificate. Like the AWS CLI, it also accepts the results of the usual
 //! `openssl req` commands: a certificate that is itself trusted, and one that names its host only in its
 //! common name.
 
-use super::failure;
-use crate::{Error, ErrorKind};
-use balsa_wire::secrets::text_of;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
@@ -12,36 +9,36 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use std::fmt::Display;
 use std::sync::Arc;
 
-/// Returns a TLS configuration that trusts the public CAs, those of the system, and the certificates in the
-/// file `bundle`.
-pub(super) fn config(bundle: Option<String>) -> Result<ClientConfig, Error> {
+/// The reason why there is no TLS configuration.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// The text with the further certificates contains none.
+    #[error("it has no certificate in PEM format")]
+    NoCertificate,
+    /// The TLS library has rejected the configuration.
+    #[error(transparent)]
+    Setup(#[from] rustls::Error),
+}
+
+/// Returns a TLS configuration that trusts the public CAs, those of the system, and the certificates in `pem`.
+pub fn tls_config(pem: Option<&str>) -> Result<ClientConfig, TlsError> {
     let mut trusted = rustls_native_certs::load_native_certs().certs;
     trusted.extend(
         balsa_wire::ca_variables::certificates(&["SSL_CERT_FILE"]).into_iter().map(CertificateDer::from),
     );
 
-    if let Some(path) = bundle {
-        // A certificate in place of its path would fill the message.
-        let unusable = |why: &dyn Display| {
-            Error::new(
-                ErrorKind::Settings,
-                format!("cannot use the file in AWS_CA_BUNDLE ({path:.200}): {why}"),
-            )
-        };
-        let text = text_of(&std::fs::read(&path).map_err(|error| unusable(&error))?);
-        let certificates: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect();
+    if let Some(pem) = pem {
+        let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
         if certificates.is_empty() {
-            return Err(unusable(&"it has no certificate in PEM format"));
+            return Err(TlsError::NoCertificate);
         }
         trusted.extend(certificates);
     }
 
     let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(failure::setup)?;
+        .with_safe_default_protocol_versions()?;
     Ok(builder
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Verifier::new(trusted)))

@@ -1,0 +1,244 @@
+"""Tokens of a local issuer, in both APIs."""
+
+import base64
+import hashlib
+import hmac
+import json
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from cluster import Cluster, Test, self_signed, wait_for
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from local_issuer import Key, LocalIssuer
+
+OK, INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED = 0, 3, 7, 16
+
+
+def encoded(part):
+    raw = part if isinstance(part, bytes) else json.dumps(part).encode()
+    return base64.urlsafe_b64encode(raw).rstrip(b"=").decode()
+
+
+class Tokens(Test):
+    def start(self, size=1, flags=(), **settings):
+        self.issuer = LocalIssuer(self)
+        self.cluster = Cluster(self, {"sso": self.issuer.settings(**settings)}, size, flags)
+        return self.issuer, self.cluster
+
+    def allow(self, role, *members):
+        flags = [f"--member={member}" for member in members]
+        return self.cluster.as_admin("role", "put", role, f"--allow={role}/=read,write,lock", *flags)
+
+    def assert_writes(self, token, allowed, denied=()):
+        for prefixes, http, grpc in [(allowed, 200, OK), (denied, 403, PERMISSION_DENIED)]:
+            for prefix in prefixes:
+                response = self.cluster.put(f"{prefix}/k", token)
+                self.assertEqual(response.status_code, http, response.text)
+                self.assertEqual(self.cluster.grpc("KV/Put", [f"{prefix}/k", "1"], token)[0], grpc, prefix)
+
+    def test_roles_name_callers_groups_and_prefixes(self):
+        issuer, cluster = self.start()
+        self.allow("shop", "group:sso:shop")
+        self.allow("ops", "group:sso:Site Reliability")
+        self.allow("own", "sso:alice", "bob")
+        self.allow("bots", "sso:bot-*")
+        self.assertIn("no issuer `other`", self.allow("other", "other:alice", "group:other:shop"))
+
+        alice = issuer.token(groups=["shop", "Site Reliability", "unlisted"])
+        self.assert_writes(alice, ["shop", "ops", "own"], ["bots", "other"])
+        self.assert_writes(issuer.token("bot-1", groups="shop"), ["bots", "shop"], ["ops"])
+        for name in ["bob", "root", "local", "anonymous", "kubernetes:a/b", "group:sso:shop", "*"]:
+            self.assert_writes(issuer.token(name), [], ["shop", "own", "bots"])
+        denial = cluster.put("shop/k", issuer.token("eve", groups=["guests"])).json()["detail"]
+        self.assertIn("no role lists it or its groups (group:sso:guests)", denial)
+
+        whoami = cluster.http("GET", "/v1/whoami", alice).json()
+        self.assertEqual((whoami["name"], len(whoami["groups"])), ("sso:alice", 3))
+        self.assertIn("sso:alice", cluster.as_admin("history", "ops/k"))
+        self.assertIn("sso:alice", cluster.as_admin("top"))
+        self.assertRegex(cluster.as_admin("principals"), r"group:sso:shop\tissuer")
+        wait_for("the audit log", lambda: "sso:eve" in cluster.log())
+
+        # A cached token follows a change of roles at once.
+        cluster.as_admin("role", "delete", "shop")
+        self.assert_writes(alice, ["ops"], ["shop"])
+
+    def test_every_wrong_token_is_rejected_with_its_cause(self):
+        issuer, cluster = self.start(name_claim="email")
+        self.allow("shop", "sso:*")
+        key, stranger, encryption = issuer.keys[0], Key("first"), Key("encryption", use="enc")
+        issuer.keys.append(encryption)
+
+        now = int(time.time())
+        claims = issuer.claims(email="a@example.com", email_verified=True, exp=now + 300)
+        good = key.sign(claims)
+        self.assert_writes(good, ["shop"])
+
+        head, _, signature = good.split(".")
+        public = key.private.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+        confused = f"{encoded({'alg': 'HS256', 'kid': 'first'})}.{encoded(claims)}"
+        cases = [
+            (key.sign(claims | {"aud": ["other"]}), 'audience ["other"], and must be for balsa'),
+            (key.sign(claims | {"aud": None}), "no audience"),
+            (key.sign(claims | {"iss": issuer.url + "2"}), "does not accept tokens from the issuer"),
+            (key.sign(claims, "PS256"), "algorithm"),
+            (f"{confused}.{encoded(hmac.digest(public, confused.encode(), hashlib.sha256))}", "algorithm"),
+            (stranger.sign(claims), "signature is invalid"),
+            (stranger.sign(claims, kid="new", jwk=stranger.jwk, jku=f"{issuer.url}/stranger/keys"), "unknown key"),
+            (encryption.sign(claims), "unknown key"),
+            (f"{head}.{encoded(claims | {'email': 'b@example.com'})}.{signature}", "signature is invalid"),
+            (f"{encoded({'alg': 'none'})}.{encoded(claims)}.", "no signature"),
+            (f"{head}.{encoded(claims)}.", "no signature"),
+            (key.sign(claims | {"exp": now - 1}), "ago, according to this node's clock"),
+            (key.sign(claims | {"exp": None}), "lacks the claim `exp`"),
+            (key.sign(claims | {"exp": now + 2 * 86_400}), "more than 24 hours"),
+            (key.sign(claims | {"nbf": now + 120}), "not valid yet"),
+            (key.sign(claims | {"padding": "x" * 10_500}), "too large"),
+            (key.sign(claims | {"email_verified": False}), "not verified"),
+            (key.sign(claims | {"email_verified": None}), "not verified"),
+            (key.sign(claims | {"email": None}), "lacks the claim `email`"),
+            (key.sign(claims | {"email": "a\nb"}), "control characters"),
+            (key.sign(claims | {"groups": [1]}), "list of strings"),
+        ]
+        for token, cause in cases:
+            with self.subTest(cause):
+                response = cluster.put("shop/wrong", token)
+                self.assertEqual(response.status_code, 401, response.text)
+                self.assertIn(cause, response.json()["detail"])
+
+                # etcd's clients log in again after their usual message, and learn the cause there.
+                status, text = cluster.grpc("KV/Put", ["shop/wrong", "1"], token)
+                self.assertEqual(status, UNAUTHENTICATED)
+                self.assertIn("etcdserver: invalid auth token" if cause.startswith("ago") else cause, text)
+                status, text = cluster.grpc("Auth/Authenticate", ["anybody", token])
+                self.assertEqual(status, INVALID_ARGUMENT)
+                self.assertIn(cause, text)
+
+        self.assertEqual(cluster.http("GET", "/v1/kv/shop/wrong", good).status_code, 404)
+        self.assertFalse([path for path in issuer.requests if "stranger" in path])
+
+    def test_the_documented_claims_of_public_providers(self):
+        rsa, entra, curve = Key("rsa", alg="RS256"), Key("entra", x5t="a", issuer="b"), Key("ec", "ES256")
+        keys = self.root / "keys.json"
+        keys.write_text(json.dumps({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "AA"}, rsa.jwk, entra.jwk, curve.jwk]}))
+
+        microsoft = "https://login.microsoftonline.com/00000000-0000-0000-0000-000000000001/v2.0"
+        issuers = {
+            "github": {"url": "https://token.actions.githubusercontent.com"},
+            "gitlab": {"url": "https://gitlab.com/"},
+            "entra": {"url": microsoft, "name_claim": "oid", "groups_claim": "groups"},
+            "google": {"url": "https://accounts.google.com", "name_claim": "email", "groups_claim": "hd"},
+            "nested": {"url": "https://sso.example.com", "groups_claim": "realm_access.roles"},
+        }
+        self.cluster = Cluster(self, {name: issuer | {"audience": "balsa", "keys": str(keys)} for name, issuer in issuers.items()})
+        groups = [f"00000000-0000-0000-0000-{number:012}" for number in range(200)]
+        members = ["github:repo:acme/shop:ref:refs/heads/main", "gitlab:project_path:acme/shop:ref_type:branch:ref:main"]
+        self.allow("shop", *members, f"group:entra:{groups[-1]}", "google:a@example.com", "group:nested:shop")
+
+        github = {"iss": issuers["github"]["url"], "repository": "acme/shop", "run_id": "1", "nbf": int(time.time()) - 300}
+        gitlab = {"iss": "https://gitlab.com", "project_id": "1", "runner_id": 1, "groups_direct": ["acme"]}
+        google = {"sub": "1", "azp": "balsa", "email": "a@example.com", "email_verified": True, "hd": "example.com"}
+        for key, claims, is_allowed in [
+            (rsa, github | {"sub": "repo:acme/shop:ref:refs/heads/main"}, True),
+            (rsa, github | {"sub": "repo:acme/shop:ref:refs/heads/main-2"}, False),
+            (rsa, github | {"sub": "repo:acme/shop:pull_request"}, False),
+            (rsa, gitlab | {"sub": "project_path:acme/shop:ref_type:branch:ref:main"}, True),
+            (rsa, gitlab | {"sub": "project_path:acme/shop:ref_type:tag:ref:main"}, False),
+            (rsa, gitlab | {"sub": "repo:acme/shop:ref:refs/heads/main"}, False),
+            (entra, {"iss": microsoft, "sub": "x", "oid": "1", "ver": "2.0", "groups": groups}, True),
+            (entra, {"iss": microsoft, "sub": "x", "oid": "1", "_claim_names": {"groups": "src1"}}, False),
+            (rsa, google | {"iss": "https://accounts.google.com"}, True),
+            (rsa, google | {"iss": "accounts.google.com", "email_verified": "true"}, True),
+            (curve, {"iss": "https://sso.example.com", "sub": "a", "realm_access": {"roles": ["shop"]}}, True),
+        ]:
+            with self.subTest(claims["sub"]):
+                self.assert_writes(key.sign(claims | {"aud": "balsa"}), ["shop"] * is_allowed, ["shop"] * (not is_allowed))
+
+    def test_rotation_outage_and_restart(self):
+        issuer, cluster = self.start(size=3)
+        self.allow("shop", "sso:alice")
+        old = issuer.token()
+        for slot in range(3):
+            self.assertTrue(cluster.put("shop/k", old, slot).ok)
+
+        # The first request with a new key succeeds, and the withdrawn key's cached tokens end.
+        issuer.keys = [Key("second")]
+        for slot in range(3):
+            self.assertEqual([cluster.put("shop/k", token, slot).status_code for token in (issuer.token(), old)], [200, 401])
+
+        started, before = time.monotonic(), len(issuer.requests)
+        invented = [issuer.keys[0].sign(issuer.claims(), kid=str(number)) for number in range(100)]
+        self.assertEqual({cluster.put("shop/k", token).status_code for token in invented}, {401})
+        self.assertLessEqual(len(issuer.requests) - before, 2 + 2 * (time.monotonic() - started) // 10)
+
+        issuer.stop()
+        cluster.restart(1)
+        self.assertIn("slot 1", wait_for("the note", lambda: cluster.note("BalsaIssuerUnreachable", slot=2)))
+        self.assertTrue(cluster.put("shop/k", issuer.token(jti="new"), slot=1).ok)
+        self.assertEqual(cluster.put("shop/k", invented[0], slot=1).status_code, 503)
+
+        issuer.start()
+        wait_for("the note's end", lambda: not cluster.note("BalsaIssuerUnreachable", slot=2))
+        self.assertIsNone(cluster.note("BalsaIssuersDiffer"))
+        for issuers, difference in [({}, "missing in slot 2"), ({"sso": issuer.settings(audience="b")}, "other settings")]:
+            cluster.restart(2, issuers)
+            wait_for(difference, lambda difference=difference: difference in (cluster.note("BalsaIssuersDiffer") or ""))
+
+        # The saved keys belong to the URL, not to the name.
+        cluster.restart(2, {"sso": issuer.settings(url="https://localhost:1")})
+        self.assertEqual(cluster.put("shop/k", issuer.token(iss="https://localhost:1"), slot=2).status_code, 503)
+
+    def test_a_wait_for_a_lock_needs_a_role_and_a_token_or_a_lease(self):
+        issuer, cluster = self.start()
+        self.allow("shop", "group:sso:shop", "group:sso:temporary")
+
+        def post(path, token, **body):
+            return cluster.http("POST", path, token, json=body)
+
+        def waiting():
+            return cluster.http("GET", "/v1/locks/shop/l", cluster.admin).json()["waiting"]
+
+        held = post("/v1/locks/shop/l", cluster.admin, ttl="1m").json()
+        brief = issuer.token(groups=["shop"], exp=int(time.time()) + 5)
+        lease = post("/v1/leases", brief, ttl="1m").json()["lease"]
+        with ThreadPoolExecutor() as pool:
+            demoted = pool.submit(post, "/v1/locks/shop/l", issuer.token("bob", groups=["temporary"]), wait="50s")
+            wait_for("the first waiter", lambda: waiting() == 1)
+            unleased = pool.submit(post, "/v1/locks/shop/l", brief, wait="50s")
+            leased = pool.submit(post, "/v1/locks/shop/l", brief, wait="50s", lease=lease)
+
+            self.assertIn("token expired while this request waited", unleased.result().text)
+            self.assertTrue(post(f"/v1/leases/{lease}/keepalive", issuer.token(groups=["shop"])).ok)
+            cluster.as_admin("role", "remove-member", "shop", "group:sso:temporary")
+            cluster.http("DELETE", f"/v1/locks/shop/l?token={held['token']}", cluster.admin)
+            self.assertEqual((demoted.result().status_code, leased.result().status_code), (409, 200))
+
+        # A person who has left the group cannot keep the lock.
+        self.assertEqual(post(f"/v1/leases/{lease}/keepalive", issuer.token()).status_code, 403)
+
+    def test_only_a_role_raises_the_feature_level(self):
+        issuer, cluster = self.start(flags=["--feature-level", "8"])
+        cluster.as_admin("role", "put", "anonymous", "--allow=public/=read,write")
+        cluster.flags = []
+        cluster.restart(0)
+
+        self.assert_writes(issuer.token(groups=["shop"]), ["public"])
+        self.assertIn("sso:alice", cluster.as_admin("history", "public/k"))
+        self.assertEqual(cluster.status()["feature_level"], 8)
+        self.allow("shop", "group:sso:shop")
+        self.assertEqual(cluster.status()["feature_level"], 9)
+
+    def test_a_certificate_cannot_pose_as_a_caller_or_a_group(self):
+        ca, ca_key = self_signed(self.root, "clients")
+        self.start(flags=["--etcd-client-ca", ca])
+        self.allow("shop", "sso:alice", "group:sso:shop", "later:*", "web")
+
+        extensions = self.root / "extensions"
+        extensions.write_text("basicConstraints=CA:FALSE")
+        for name, status in [("web", OK), ("sso:alice", UNAUTHENTICATED), ("group:sso:shop", UNAUTHENTICATED), ("later:a", PERMISSION_DENIED)]:
+            certificate = self.root / "client.crt"
+            request = subprocess.check_output(["openssl", "req", "-new", "-key", ca_key, "-subj", f"/CN={name}"])
+            signing = ["openssl", "x509", "-req", "-CA", ca, "-CAkey", ca_key, "-extfile", extensions, "-out", certificate]
+            subprocess.run(signing, input=request, check=True, capture_output=True)
+            self.assertEqual(self.cluster.grpc("KV/Put", ["shop/k", "1"], key=ca_key.read_bytes(), certificate=certificate.read_bytes())[0], status, name)
