@@ -96,6 +96,13 @@ impl Client {
         self.read(lock_target(name)).await
     }
 
+    /// Returns whether a client of the etcd API holds a lock with this name, which does not exclude this
+    /// client's locks.
+    pub async fn is_locked_through_etcd(&self, name: &str) -> Result<bool, ReadError> {
+        let lock: balsa_wire::leases::EtcdLock = self.read(lock_target(name)).await?;
+        Ok(lock.held_through_etcd)
+    }
+
     /// Lists one page of held locks in name order, starting after the name `after`.
     pub async fn locks(&self, after: &str) -> Result<DetailedLocksAnswer, ReadError> {
         self.read(format!("/v1/locks?after={}", percent::encode_segment(after))).await

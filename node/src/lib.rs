@@ -65,6 +65,8 @@ pub mod dev;
 
 pub mod probe;
 
+pub mod throwaway;
+
 pub mod runtime;
 
 #[cfg(test)]

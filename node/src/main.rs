@@ -11,6 +11,7 @@ use balsa_node::dev::DevArgs;
 use balsa_node::logging;
 use balsa_node::restore::{self, RepairError, RestoreOptions, Tokens};
 use balsa_node::runtime;
+use balsa_node::throwaway::{self, Throwaway, ThrowawayArgs};
 use balsa_tls::{ca_certificates, jwt, new_key};
 use balsa_wire::environment;
 use balsa_wire::repair::RecoveryLook;
@@ -106,6 +107,17 @@ enum Command {
     AdminToken(AdminTokenArgs),
     /// Run a development cluster on this machine, with one process per node
     Dev(DevArgs),
+    /// Run an empty node for a test, on free ports
+    ///
+    /// Once the node is ready, it prints the URL of the HTTP API and that of the etcd API, on a line each. It
+    /// stops on SIGTERM or when its parent process ends, and its data is deleted however it ends.
+    Throwaway(ThrowawayArgs),
+    /// Delete the directory of a throwaway node at the end of standard input
+    #[command(hide = true)]
+    Sweep {
+        /// The directory
+        directory: PathBuf,
+    },
 }
 
 fn main() -> ExitCode {
@@ -143,6 +155,8 @@ fn main() -> ExitCode {
         Command::Ca { cluster_key } => ca(&cluster_key).map(|certificates| print!("{certificates}")),
         Command::AdminToken(args) => admin_token(&args).map(|token| println!("{token}")),
         Command::Dev(args) => runtime::dev(args),
+        Command::Throwaway(args) => run_throwaway(&args),
+        Command::Sweep { directory } => throwaway::sweep(&directory),
     };
 
     let code = match outcome {
@@ -210,6 +224,12 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
     }
 
     runtime::serve(config)
+}
+
+fn run_throwaway(args: &ThrowawayArgs) -> anyhow::Result<()> {
+    let node = Throwaway::prepare(args)?;
+    logging::start(node.config())?;
+    runtime::throwaway(&node)
 }
 
 fn pre_stop(args: ServeArgs) -> anyhow::Result<()> {

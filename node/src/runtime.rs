@@ -7,6 +7,7 @@ use crate::config::Config;
 use crate::dev::{self, DevArgs};
 use crate::kubernetes::pre_stop::{self, StopReason};
 use crate::shell::BLOCKING_THREADS_MAX;
+use crate::throwaway::Throwaway;
 use crate::{probe, server};
 use anyhow::anyhow;
 use std::net::SocketAddr;
@@ -25,6 +26,11 @@ pub fn serve(config: Config) -> anyhow::Result<()> {
 /// Runs a development cluster until SIGTERM, SIGINT or SIGHUP.
 pub fn dev(args: DevArgs) -> anyhow::Result<()> {
     run(async { dev::run(args, terminated_or_hung_up()).await })
+}
+
+/// Runs a throwaway node until SIGTERM, SIGINT, SIGHUP or the end of its parent.
+pub fn throwaway(node: &Throwaway) -> anyhow::Result<()> {
+    run(async { node.run(terminated_or_hung_up()).await })
 }
 
 /// Fails unless the node at `address` is ready to serve requests.

@@ -42,12 +42,13 @@ use balsa_engine::Event;
 use balsa_engine::request::Unavailable;
 use balsa_engine::stages::boot::BootError;
 use balsa_engine::status::Status;
-use balsa_log::{DiskDir, RealDisk};
+use balsa_log::{DiskDir, RealDisk, SharedDisk};
 use balsa_peer::PeerHub;
 use cluster_key::ClusterKey;
 use listeners::Listeners;
 use startup::start;
 use std::fmt::Display;
+use std::net::TcpListener;
 use std::path::Path;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -106,25 +107,43 @@ enum MemberExit {
     Returned,
 }
 
+/// The parts of the machine that a node is given besides its settings.
+pub struct Host {
+    /// The disk for the log and the node's small files.
+    pub disk: SharedDisk,
+    /// The sockets that are already bound. The node binds its other listen addresses itself.
+    pub sockets: Vec<TcpListener>,
+}
+
 /// Runs a node until `shutdown` resolves or a fatal error occurs.
 pub async fn serve(config: Config, shutdown: impl Future<Output = ()>) -> Result<(), ServeError> {
+    serve_on(config, &Host { disk: Arc::new(RealDisk), sockets: Vec::new() }, shutdown).await
+}
+
+/// Runs a node like [`serve`], on the given disk and sockets.
+pub async fn serve_on(
+    config: Config,
+    host: &Host,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), ServeError> {
     let mut shutdown = pin!(shutdown);
-    while let MemberExit::Returned = serve_as_member(&config, shutdown.as_mut()).await? {}
+    while let MemberExit::Returned = serve_as_member(&config, host, shutdown.as_mut()).await? {}
     Ok(())
 }
 
 /// Runs the node under one identity, from opening the listeners to closing them.
 async fn serve_as_member(
     config: &Config,
+    host: &Host,
     mut shutdown: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<MemberExit, ServeError> {
     let key = ClusterKey::read(config).await?;
-    let (mut listeners, mut queues) = Listeners::open(config, key).await?;
+    let (mut listeners, mut queues) = Listeners::open(config, &host.sockets, key).await?;
     let _systemd = systemd::report(listeners.status.clone(), listeners.engine_health.alive());
 
     // Until the engine runs, reject client requests.
     let data = tokio::select! {
-        data = lock_data(config, &listeners) => data?,
+        data = lock_data(config, host, &listeners) => data?,
         () = reject_all(&mut queues.requests) => return Ok(MemberExit::Stopped),
         () = &mut shutdown => return Ok(MemberExit::Stopped),
     };
@@ -180,14 +199,14 @@ struct LocalMember {
 }
 
 /// Locks the data directory, waiting without a timeout, and prepares it for use.
-async fn lock_data(config: &Config, listeners: &Listeners) -> Result<LockedData, ServeError> {
+async fn lock_data(config: &Config, host: &Host, listeners: &Listeners) -> Result<LockedData, ServeError> {
     let mut lock = take_lock(&config.data).await?;
     lock.write_pid(&config.data);
     if let Err(error) = crate::data_dir::compat::restrict_permissions(&config.data) {
         tracing::warn!(%error, "cannot restrict the data directory's permissions; other users may be able to read it");
     }
 
-    let dir = DiskDir { disk: Arc::new(RealDisk), path: config.data.clone() };
+    let dir = DiskDir { disk: Arc::clone(&host.disk), path: config.data.clone() };
     if let Some(key) = &listeners.key {
         key.keep(&dir)?;
     }

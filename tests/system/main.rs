@@ -30,4 +30,5 @@ mod revisions;
 mod scheduled_backups;
 mod snapshots;
 mod storage;
+mod throwaway;
 mod watch;

@@ -168,6 +168,27 @@ pub struct DetailedLockState {
     pub waiting: u64,
 }
 
+/// The field of a lock's state that concerns the etcd API.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct EtcdLock {
+    /// Whether a client of the etcd API holds a lock with the same name. The two do not exclude each other.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held_through_etcd: bool,
+}
+
+/// A [`DetailedLockState`] that includes the [`EtcdLock`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WithEtcdLock {
+    /// The state of the HTTP API's lock.
+    #[serde(flatten)]
+    pub known: DetailedLockState,
+    /// The state of the etcd API's lock.
+    #[serde(flatten)]
+    pub etcd: EtcdLock,
+}
+
 /// A [`LocksAnswer`] that includes each lock's waiter count and [`HolderDetails`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DetailedLocksAnswer {

@@ -87,8 +87,7 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn hold_for_level(&mut self, write: PendingWrite<T>) -> Option<PendingWrite<T>> {
         let needed = command::level_of(write.command());
         let mut held_by = self.held_by(|reported| reported.is_some_and(|level| level < needed));
-        if held_by.is_empty() && needed > LAST_AUTOMATIC_LEVEL && !command::may_raise_level(write.command())
-        {
+        if held_by.is_empty() && needed > LAST_AUTOMATIC_LEVEL && !command::may_raise_level(write.command()) {
             held_by = format!("an administrator must run `balsa feature-level {needed}`");
         }
         if !held_by.is_empty() {

@@ -6,9 +6,11 @@
 
 mod direct;
 mod real;
+mod scratch;
 pub mod sim;
 
 pub use real::RealDisk;
+pub use scratch::ScratchDisk;
 pub use sim::SimDisk;
 
 use std::io;

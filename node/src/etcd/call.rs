@@ -1,6 +1,7 @@
 //! The state of an etcd API call: the request context, and the conventions that all of etcd's methods share.
 
 use super::error::EtcdError;
+use super::idempotency;
 use super::messages::ResponseHeader;
 use crate::service::{
     AccessError, Authorization, AuthorizedView, Caller, Consistency, Credentials, RequestContext,
@@ -46,6 +47,8 @@ pub(super) struct Call {
     pub(super) port_offset: i32,
     /// Whether the client wants the call to fail when this node has no leader.
     pub(super) needs_leader: bool,
+    /// The idempotency key of a `Put`, `DeleteRange` or `Txn`.
+    pub(super) idempotency_key: Option<String>,
     has_written: AtomicBool,
     /// The revision of the connection's last write.
     last_write: Arc<AtomicU64>,
@@ -58,7 +61,14 @@ impl Call {
         needs_leader: bool,
         last_write: Arc<AtomicU64>,
     ) -> Call {
-        Call { last_write, context, port_offset, needs_leader, has_written: AtomicBool::new(false) }
+        Call {
+            last_write,
+            context,
+            port_offset,
+            needs_leader,
+            idempotency_key: None,
+            has_written: AtomicBool::new(false),
+        }
     }
 
     /// Creates the call state for the next request on a gRPC stream, with the same caller as the stream.
@@ -147,7 +157,9 @@ impl Call {
         self.ensure_revision().await?;
         // Set before the write starts, because a write whose outcome is unknown may still be applied.
         self.has_written.store(true, Ordering::Relaxed);
-        let (result, _) = self.context.write(operation, WriteOptions::default()).await?;
+        let request_id = self.idempotency_key.as_ref().map(|key| idempotency::request_id(key, &operation));
+        let (result, _) =
+            self.context.write(operation, WriteOptions { request_id, ..WriteOptions::default() }).await?;
 
         match &result {
             CommandResult::NoLease(missing) => {

@@ -108,9 +108,13 @@ impl EtcdError {
         match result {
             CommandResult::NoLease(_) => EtcdError::no_lease(),
             CommandResult::Rejection(rejected) => rejected.why().into(),
-            CommandResult::LimitReached(_) | CommandResult::QuotaExceeded(_) => {
-                Error::from_reply(result, false).into()
-            }
+            CommandResult::RequestMismatch(_) => EtcdError::plain(
+                Code::InvalidArgument,
+                "this idempotency-key was used for another request, so this one was not applied; give each write its own key",
+            ),
+            CommandResult::LimitReached(_)
+            | CommandResult::QuotaExceeded(_)
+            | CommandResult::ReplyTableFull(_) => Error::from_reply(result, false).into(),
             _ => EtcdError::unexpected_reply(),
         }
     }

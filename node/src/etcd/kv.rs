@@ -219,17 +219,17 @@ pub(super) async fn write(
     check_sizes(&txn, size, call.context.limits())?;
 
     // The response to a completed write cannot be rejected, so its memory is checked first.
-    if returns_values(&txn) {
+    if txn.returns_values() {
         call.context.service.check_response_budget(call.context.trace.holder())?;
     }
 
-    // A delete of a range without an upper bound goes to the audit log.
-    txn.each(&mut |op| {
-        if let Some(EtcdOpKind::Delete(delete)) = &op.kind
-            && delete.span.end.as_ref().is_some_and(Bytes::is_empty)
-        {
-            call.context.audit();
+    txn.each(&mut |op| match &op.kind {
+        // A delete of a range without an upper bound goes to the audit log.
+        Some(EtcdOpKind::Delete(delete)) if delete.span.end.as_ref().is_some_and(Bytes::is_empty) => {
+            call.context.audit()
         }
+        Some(EtcdOpKind::Put(put)) => call.context.service.review_etcd_put(&put.key, put.lease),
+        _ => {}
     });
 
     match call.apply(Operation::EtcdTxn(txn)).await? {
@@ -256,22 +256,6 @@ fn check_sizes(txn: &EtcdTxn, request_bytes: usize, limits: &Limits) -> Result<(
         return Err(Error::KeyTooLong { bytes: longest_key, limit_bytes: limits.key_bytes }.into());
     }
     Ok(())
-}
-
-/// Returns whether the response to a transaction may contain values.
-fn returns_values(txn: &EtcdTxn) -> bool {
-    let mut returns = false;
-    txn.each(&mut |op| {
-        returns |= matches!(
-            op.kind,
-            Some(
-                EtcdOpKind::Read(_)
-                    | EtcdOpKind::Put(EtcdPut { want_previous: true, .. })
-                    | EtcdOpKind::Delete(EtcdDelete { want_previous: true, .. })
-            )
-        );
-    });
-    returns
 }
 
 /// Applies `size` to every put in all branches of a transaction, and returns the largest result, or 0 if

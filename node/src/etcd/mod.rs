@@ -26,6 +26,7 @@ mod connection;
 mod delayed_acks;
 mod error;
 mod health;
+mod idempotency;
 mod joined_frames;
 mod json;
 mod key_watch;

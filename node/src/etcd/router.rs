@@ -9,7 +9,8 @@ use super::require_leader::{self, needs_leader};
 use super::stream_body::StreamResponse;
 use super::txn_size::body_bytes_max;
 use super::{
-    auth, concurrency, health, kv, leases, maintenance, members, range, roles, snapshot, users, watch,
+    auth, concurrency, health, idempotency, kv, leases, maintenance, members, range, roles, snapshot, users,
+    watch,
 };
 use crate::metrics::EtcdCall::{self, Delete, Lease, Other, Put, Range, Txn, Watch};
 use crate::metrics::{EtcdMethodSeries, GrpcType};
@@ -128,6 +129,7 @@ impl Router {
 /// Builds the etcd API's router. Some methods have a second JSON gateway path, which older clients use.
 #[rustfmt::skip]
 pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
+    service.expect_etcd_locks();
     let version = Version { etcdcluster: "3.6.0", etcdserver: maintenance::VERSION, storage: maintenance::STORAGE_VERSION };
     let calls = RouterBuilder { service: Arc::clone(&service), port_offset, routes: HashMap::new(), needs_permission: true }
         .unary(Range, "/etcdserverpb.KV/Range /v3/kv/range", range::serve)
@@ -412,8 +414,15 @@ impl Route {
     ) -> Result<Response, EtcdError> {
         let needs_leader = needs_leader(headers);
         let admitted = self.admit(&mut context, headers, client, needs_leader).await;
-        let call =
-            Arc::new(Call::new(context, self.port_offset, needs_leader, Arc::clone(&client.last_write)));
+        let mut call = Call::new(context, self.port_offset, needs_leader, Arc::clone(&client.last_write));
+        let admitted = admitted.and_then(|()| {
+            if matches!(self.kind, Put | Delete | Txn) {
+                call.idempotency_key = idempotency::key_in(headers)?;
+            }
+            Ok(())
+        });
+
+        let call = Arc::new(call);
         if let Err(error) = admitted {
             return Box::pin(self.reject(&call, body, error)).await;
         }

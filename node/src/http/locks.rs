@@ -17,8 +17,8 @@ use balsa_store::access::Scope;
 use balsa_store::command::{AcquireLock, LockQueued, LockReleased, Operation, Permission, ReleaseLock};
 use balsa_store::{LockInfo, View};
 use balsa_wire::leases::{
-    AcquireLock as Acquire, Detailed, DetailedLockState, DetailedLocksAnswer, HeldLock, HolderDetails,
-    ListedLock, LockAnswer, LockHolder, ReleaseAnswer,
+    AcquireLock as Acquire, Detailed, DetailedLockState, DetailedLocksAnswer, EtcdLock, HeldLock,
+    HolderDetails, ListedLock, LockAnswer, LockHolder, ReleaseAnswer, WithEtcdLock,
 };
 use balsa_wire::{duration, header, percent};
 use bytes::Bytes;
@@ -53,6 +53,8 @@ pub(super) async fn acquire(
     let expected = "{\"ttl\"?: \"10s\", \"wait\"?: \"30s\", \"lease\"?: N, \"key\"?: KEY, \"value\"?: JSON}";
     let request: Acquire = body::parse(&write.body, expected)?;
     let command = AcquireLock { holder: owner(&head)?, ..to_command(&context, name, &request)? };
+
+    context.review_http_lock(name).await;
 
     // Join the lock's queue.
     let wait = Duration::from_millis(command.wait_ms);
@@ -193,8 +195,11 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     });
 
     let waiting = view.lock_length(name.as_bytes()).saturating_sub(1);
-    Ok((AppliedAge(read.age_ms()), Json(DetailedLockState { name: name.to_owned(), holder, waiting }))
-        .into_response())
+    let known = DetailedLockState { name: name.to_owned(), holder, waiting };
+
+    let mut etcd = EtcdLock::default();
+    etcd.held_through_etcd = context.is_held_through_etcd(name).await;
+    Ok((AppliedAge(read.age_ms()), Json(WithEtcdLock { known, etcd })).into_response())
 }
 
 fn details(context: &RequestContext, view: &View, entry: &LockInfo) -> HolderDetails {

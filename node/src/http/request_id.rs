@@ -5,6 +5,7 @@
 //! changes within a command version. It covers everything that the response depends on, each part with its
 //! length, so that different requests never produce the same bytes.
 
+use crate::service::{IDEMPOTENCY_KEY_BYTES_MAX, idempotency_key};
 use balsa_store::command::{IdempotencyKey, RequestId, SessionRequest};
 use bytes::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
@@ -14,14 +15,11 @@ use xxhash_rust::xxh3::Xxh3;
 const KEY: HeaderName = HeaderName::from_static(balsa_wire::header::IDEMPOTENCY_KEY);
 const SESSION: HeaderName = HeaderName::from_static(balsa_wire::header::SESSION);
 
-/// The longest `Idempotency-Key`, in bytes.
-const KEY_BYTES_MAX: usize = 255;
-
 /// Why `Idempotency-Key` or `Balsa-Session` was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum RequestIdError {
     /// The `Idempotency-Key` header is invalid.
-    #[error("Idempotency-Key must have 1 to {KEY_BYTES_MAX} visible ASCII characters")]
+    #[error("Idempotency-Key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters")]
     Key,
     /// The `Balsa-Session` header is invalid.
     #[error(
@@ -76,13 +74,7 @@ pub(super) fn parse(headers: &HeaderMap) -> Result<Option<RequestIdHeader>, Requ
 }
 
 fn parse_key(value: &HeaderValue) -> Result<RequestIdHeader, RequestIdError> {
-    let bytes = value.as_bytes();
-    if !(1..=KEY_BYTES_MAX).contains(&bytes.len()) || !bytes.iter().all(u8::is_ascii_graphic) {
-        return Err(RequestIdError::Key);
-    }
-
-    let text = value.to_str().map_err(|_| RequestIdError::Key)?;
-    Ok(RequestIdHeader::Key(text.to_owned()))
+    idempotency_key(value.as_bytes()).map(RequestIdHeader::Key).ok_or(RequestIdError::Key)
 }
 
 /// Parses the form `NUMBER:SEQ:LOWEST_UNFINISHED`.

@@ -99,6 +99,7 @@ impl Listeners {
     /// Binds the listen addresses and starts serving on them.
     pub(super) async fn open(
         config: &Config,
+        bound: &[std::net::TcpListener],
         key: Option<ClusterKey>,
     ) -> Result<(Listeners, Queues), ServeError> {
         let connection_limits = config.connection_limits().within_open_files();
@@ -115,7 +116,7 @@ impl Listeners {
             ClientThreads::start(config.client_threads(), &fatal).map_err(ServeError::rejected)?;
         let spawn: Spawn = Arc::new(client_threads.spawner(&event_loop));
 
-        let sockets = Sockets::bind(config, &accept_runtime, peer_runtime).await?;
+        let sockets = Sockets::bind(config, bound, &accept_runtime, peer_runtime).await?;
 
         // The engine starts later, so the status and the store begin as placeholders, and the queues without
         // a reader.
@@ -245,15 +246,16 @@ impl Sockets {
     /// Binds the listen addresses, each on the runtime that accepts its connections.
     async fn bind(
         config: &Config,
+        bound: &[std::net::TcpListener],
         accept_runtime: &runtime::Handle,
         peer_runtime: &runtime::Handle,
     ) -> Result<Sockets, ServeError> {
-        let clients = listen(accept_runtime, config.listen).await?;
+        let clients = listen(accept_runtime, bound, config.listen).await?;
         let etcd = match config.etcd_listen {
-            Some(address) => Some(listen(accept_runtime, address).await?),
+            Some(address) => Some(listen(accept_runtime, bound, address).await?),
             None => None,
         };
-        let peers = listen(peer_runtime, config.peer_listen).await?;
+        let peers = listen(peer_runtime, bound, config.peer_listen).await?;
         Ok(Sockets { clients, etcd, peers })
     }
 }
@@ -272,11 +274,23 @@ fn client_certificates(config: &Config) -> Option<ClientCertificates> {
     })
 }
 
-/// Binds `address`, and registers the socket with the I/O driver of `runtime`.
-async fn listen(runtime: &runtime::Handle, address: SocketAddr) -> Result<TcpListener, ServeError> {
+/// Binds `address` unless it is in `bound`, and registers the socket with the I/O driver of `runtime`.
+async fn listen(
+    runtime: &runtime::Handle,
+    bound: &[std::net::TcpListener],
+    address: SocketAddr,
+) -> Result<TcpListener, ServeError> {
     let failed = |error| ServeError::Listen { address: address.to_string(), error };
-    let bound = runtime.spawn(TcpListener::bind(address)).await;
-    bound.map_err(ServeError::rejected)?.map_err(failed)
+    let Some(socket) = bound.iter().find(|socket| socket.local_addr().is_ok_and(|own| own == address)) else {
+        return runtime
+            .spawn(TcpListener::bind(address))
+            .await
+            .map_err(ServeError::rejected)?
+            .map_err(failed);
+    };
+
+    let _context = runtime.enter();
+    socket.set_nonblocking(true).and_then(|()| TcpListener::from_std(socket.try_clone()?)).map_err(failed)
 }
 
 /// Builds the status of a node whose engine has not started.

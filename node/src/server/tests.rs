@@ -1,6 +1,8 @@
 //! Tests that run a complete node in the test process.
 
-use super::{Arrival, Event, Listeners, become_member, identity, lock_data, removal, serve, start, stop};
+use super::{
+    Arrival, Event, Host, Listeners, become_member, identity, lock_data, removal, serve, start, stop,
+};
 use crate::config::{Config, Settings};
 use crate::membership::bootstrap::{ControlRequest, ControlResponse};
 use balsa_peer::{Inbound, Inbox, InvalidFrame, PeerConfig, serve_peers};
@@ -62,8 +64,9 @@ async fn config_with_peer(other: &RejectingMember) -> (Config, tempfile::TempDir
 #[tokio::test]
 async fn a_node_that_is_removed_before_it_has_published_a_status_remembers_its_peers() {
     let (config, _data) = config_with_peer(&RejectingMember::default()).await;
-    let (mut listeners, mut queues) = Listeners::open(&config, None).await.unwrap();
-    let data = lock_data(&config, &listeners).await.unwrap();
+    let (mut listeners, mut queues) = Listeners::open(&config, &[], None).await.unwrap();
+    let host = Host { disk: Arc::new(balsa_log::RealDisk), sockets: Vec::new() };
+    let data = lock_data(&config, &host, &listeners).await.unwrap();
     let local = become_member(&config, &data, &listeners, &mut queues.control).await.unwrap();
 
     // The removal is the engine's first input, and its status goes where no handle reads it.

@@ -18,6 +18,16 @@ use balsa_store::command::{self, Command, CommandResult, Forbidden, Operation, P
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The longest idempotency key, in bytes.
+pub(crate) const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
+
+/// Returns an idempotency key as text, if it is valid.
+pub(crate) fn idempotency_key(bytes: &[u8]) -> Option<String> {
+    let is_valid =
+        (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic);
+    is_valid.then(|| String::from_utf8_lossy(bytes).into_owned())
+}
+
 /// The optional parts of a write.
 #[derive(Default)]
 pub(crate) struct WriteOptions<'a> {

@@ -13,7 +13,7 @@ pub const FIRST_LEVEL: u32 = 1;
 /// - 6: [`BULK_LEVEL`] and [`USERS_LEVEL`].
 /// - 7: [`SHARES_LEVEL`] and [`PREFIXES_LEVEL`].
 /// - 8: [`DECLARED_QUOTAS_LEVEL`], and counters with a TTL.
-/// - 9: [`ISSUERS_LEVEL`].
+/// - 9: [`ISSUERS_LEVEL`], and quotas on the recorded replies of etcd transactions.
 pub const FEATURE_LEVEL: u32 = 9;
 
 /// The feature level from which there are transactions and range deletions.
@@ -71,3 +71,6 @@ pub const DECLARED_QUOTAS_LEVEL: u32 = 8;
 /// The feature level from which roles can list the callers and groups of token issuers, and commands carry
 /// their caller's groups.
 pub const ISSUERS_LEVEL: u32 = 9;
+
+/// The feature level from which quotas limit the recorded replies of etcd transactions, like those of others.
+pub(crate) const ETCD_REPLIES_LEVEL: u32 = 9;

@@ -8,6 +8,12 @@ use crate::cli::requests::permitted;
 use balsa_wire::access::Right;
 use balsa_wire::duration::spoken;
 use balsa_wire::leases::{HolderDetails, ListedLock};
+use std::time::Duration;
+
+/// A lock of the etcd API is a key like any other, so finding them all would take a scan of the store.
+const OMISSION: &str = "locks of the etcd API are keys, and are not listed";
+/// The longest time that a command waits to learn whether it must warn.
+const ETCD_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn locks(client: &Client, output: &Output, prefix: &str) -> Result<(), CliError> {
     let mut all = Vec::new();
@@ -18,7 +24,9 @@ pub(super) async fn locks(client: &Client, output: &Output, prefix: &str) -> Res
     .await?;
 
     if all.is_empty() {
-        output.note("no lock is held");
+        output.note(&format!("no lock is held; {OMISSION}"));
+    } else {
+        output.note(OMISSION);
     }
     if output.is_terminal() && !all.is_empty() {
         let rows = all.iter().map(|lock| row(output, lock).map(Cell::plain).to_vec());
@@ -68,6 +76,7 @@ fn row(output: &Output, lock: &ListedLock) -> [String; 5] {
 
 pub(super) async fn unlock(client: &Client, output: &Output, name: &str) -> Result<(), CliError> {
     let state = client.lock_details(name).await?;
+    warn_of_etcd_lock(client, output, name).await;
     let Some(holder) = state.holder else {
         return Err(CliError::Failed(format!("nobody holds the lock `{}`", output.escaped(name))));
     };
@@ -78,6 +87,18 @@ pub(super) async fn unlock(client: &Client, output: &Output, name: &str) -> Resu
     output
         .print_response(&done, || if done.released { "released" } else { "was released already" }.to_owned());
     Ok(())
+}
+
+/// Warns if a client of the etcd API holds a lock with this name.
+pub(super) async fn warn_of_etcd_lock(client: &Client, output: &Output, name: &str) {
+    if let Ok(Ok(true)) = tokio::time::timeout(ETCD_CHECK_TIMEOUT, client.is_locked_through_etcd(name)).await
+    {
+        output.note(&format!(
+            "warning: a client of the etcd API holds a separate lock `{}`, which does not exclude this one; all users of a lock \
+             must use the same API",
+            output.escaped(name)
+        ));
+    }
 }
 
 /// Describes a lock's holder, as in `held by ci-7 for 3 min`.

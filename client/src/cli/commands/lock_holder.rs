@@ -186,6 +186,10 @@ impl Holder<'_> {
             let cause = lock.error().map(|cause| format!(": {cause}")).unwrap_or_default();
             Err(CliError::Failed(format!("the lock was lost{when}{cause}")))
         };
+        tokio::select! {
+            () = lock_admin::warn_of_etcd_lock(self.client, self.output, self.name) => {}
+            signal = signals.stopped() => return Ok(by_signal(signal)),
+        }
         if lock.is_lost() {
             return lost(" before the command could start");
         }

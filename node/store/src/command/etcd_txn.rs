@@ -391,6 +391,28 @@ impl From<RejectReason> for Rejection {
 }
 
 impl EtcdTxn {
+    /// Returns whether the transaction's result may contain values.
+    pub fn returns_values(&self) -> bool {
+        self.any(|kind| match kind {
+            EtcdOpKind::Read(_) => true,
+            EtcdOpKind::Put(put) => put.want_previous,
+            EtcdOpKind::Delete(delete) => delete.want_previous,
+            EtcdOpKind::Choose(_) => false,
+        })
+    }
+
+    /// Returns the first key of each read, put and delete, in all branches.
+    pub(crate) fn first_keys(&self) -> Vec<Bytes> {
+        let mut keys = Vec::new();
+        self.each(&mut |op| match &op.kind {
+            Some(EtcdOpKind::Read(select)) => keys.push(select.span.start.clone()),
+            Some(EtcdOpKind::Put(put)) => keys.push(put.key.clone()),
+            Some(EtcdOpKind::Delete(delete)) => keys.push(delete.span.start.clone()),
+            Some(EtcdOpKind::Choose(_)) | None => {}
+        });
+        keys
+    }
+
     /// Creates a transaction from a list of operations.
     pub fn of(steps: impl IntoIterator<Item = EtcdOpKind>) -> EtcdTxn {
         EtcdTxn { steps: steps.into_iter().map(EtcdOp::from).collect(), revision_min: 0 }

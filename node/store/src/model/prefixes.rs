@@ -11,7 +11,7 @@ use crate::command::{
     Command, CommandResult, EACH_FOLDER, Limit, LimitReached, Operation, PrefixOverlap, PrefixRule,
     PrefixRuleChanged, PutPrefixRule, QuotaExceeded, QuotaUnit, TxnOpKind,
 };
-use crate::level::{PREFIXES_LEVEL, SHARES_LEVEL};
+use crate::level::{ETCD_REPLIES_LEVEL, PREFIXES_LEVEL, SHARES_LEVEL};
 use crate::tables::quotas::{Footprint, folder_of};
 
 /// A prefix rule.
@@ -87,7 +87,12 @@ impl Model {
     ) -> bool {
         // Collect the keys of an operation whose reply has values. Their quotas limit the recorded replies.
         let mut returned = Vec::new();
+        let etcd_keys;
         match command.operation.as_ref().expect("an operation") {
+            Operation::EtcdTxn(txn) if self.feature_level >= ETCD_REPLIES_LEVEL && txn.returns_values() => {
+                etcd_keys = txn.first_keys();
+                returned.extend(&etcd_keys);
+            }
             Operation::Put(put) if put.want_previous => returned.push(&put.key),
             Operation::Delete(delete) if delete.want_previous => returned.push(&delete.key),
             Operation::Txn(txn) => {

@@ -15,6 +15,7 @@ use crate::command::{
 };
 use crate::error::StoreError;
 use crate::format::rows::{self, TABLE_PREFIXES};
+use crate::level::ETCD_REPLIES_LEVEL;
 use crate::mvcc::layers::Values;
 use crate::tables::lease_table::LockRequest;
 use crate::tables::prefixes::{KeptHistory, PrefixState};
@@ -207,7 +208,14 @@ impl Store {
         table_bytes_max: Option<u64>,
     ) -> ReplyAllowance {
         // Only an operation whose reply has values is limited by the quotas of its keys.
+        let etcd_keys;
         let keys = match operation {
+            Operation::EtcdTxn(txn)
+                if self.position.level() >= ETCD_REPLIES_LEVEL && txn.returns_values() =>
+            {
+                etcd_keys = txn.first_keys();
+                etcd_keys.iter().collect()
+            }
             Operation::Put(put) if put.want_previous => vec![&put.key],
             Operation::Delete(delete) if delete.want_previous => vec![&delete.key],
             Operation::Txn(txn) => {

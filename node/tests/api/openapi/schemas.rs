@@ -52,6 +52,7 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<leases::LockAnswer>(&mut all);
     derive::<leases::LockState>(&mut all);
     derive::<leases::LocksAnswer>(&mut all);
+    derive::<leases::EtcdLock>(&mut all);
     derive::<leases::HolderDetails>(&mut all);
     derive::<txn::Folder>(&mut all);
     derive::<leases::ReleaseAnswer>(&mut all);
@@ -138,6 +139,7 @@ pub(super) fn all() -> Map<String, Value> {
         ("Outlook", "ClusterAnswer"),
         ("HolderDetails", "LockHolder"),
         ("HolderDetails", "HeldLock"),
+        ("EtcdLock", "LockState"),
         ("TokenTimes", "Token"),
         ("CallerGroups", "Whoami"),
     ] {
@@ -152,7 +154,7 @@ pub(super) fn all() -> Map<String, Value> {
         all[name]["properties"]["key_base64"] = json!({ "type": "string", "description": description });
     }
     all["LeaseState"]["properties"]["owner"] = json!({ "type": "string", "description": "The name of the caller that owns the lease. Absent on a cluster without roles." });
-    all.retain(|name, _| name != "Outlook" && name != "HolderDetails");
+    all.retain(|name, _| !["Outlook", "HolderDetails", "EtcdLock", "CallerGroups"].contains(&&name[..]));
     all["HeldLock"]["properties"]["waiting"] = all["LockState"]["properties"]["waiting"].clone();
     all["RangeAnswer"]["properties"]["folders"] = json!({ "type": "array", "items": reference("schemas", "Folder"), "description": "With `delimiter`: the keys that contain the delimiter after the prefix, grouped into folders." });
     all
