@@ -1,6 +1,6 @@
-/** The Access view: every principal, with its kinds of credentials and its permissions. */
+/** The Access view: every principal, with its kinds of credentials and its permissions. Users who are not administrators see their own. */
 import { html, useState } from './preact.js';
-import { Command, Wrong, ask, count, useTicking, visible } from './kit.js';
+import { Command, Wrong, ask, count, usePage, useTicking, visible } from './kit.js';
 
 /** @typedef {{ name: string, credentials: string[], roles: string[], admin: boolean, allow: { prefix: string, can: string[] }[], leases: number, shared: boolean }} Principal */
 
@@ -10,11 +10,22 @@ const permissions = ({ admin, allow }) => admin ? ['everything'] : allow.length 
 const credentials = principal => principal.credentials.map(kind => kind === 'nothing' ? 'none needed' : kind.replace('_', ' ')).join(', ') || 'none';
 
 export function Access() {
+  const { rights } = usePage();
+  if (rights.isAdmin) return html`<${Principals} />`;
+
+  const roles = rights.roles.filter(role => role !== 'anonymous');
+  return html`<h1 class="spaced">Your access</h1>
+    <p class="soft">Your roles: ${visible(roles.join(', ') || 'none')}. Only administrators can see who else has access.</p>
+    ${rights.rules.length > 0 && html`<table class="list"><thead><tr><th>Keys and locks</th><th>May</th></tr></thead>
+      <tbody>${rights.rules.map(({ prefix, can }) => html`<tr><td class="mono">${visible(prefix || 'all keys')}</td><td data-label="May">${can.join(', ')}</td></tr>`)}</tbody></table>`}`;
+}
+
+function Principals() {
   const [page, setPage] = useState(/** @type {{ principals: Principal[], more: boolean } | null} */ (null)), [why, setWhy] = useState('');
   useTicking(async () => {
     const answer = await ask('v1/principals');
     setPage(answer.status === 200 ? JSON.parse(answer.text) : null);
-    setWhy(answer.status === 200 ? '' : answer.status === 403 ? 'Only administrators can see who has access.' : answer.problem?.detail ?? 'The request failed.');
+    setWhy(answer.status === 200 ? '' : answer.problem?.detail ?? 'The request failed.');
   }, 5_000, []);
   const anybody = page?.principals.find(principal => principal.credentials.includes('nothing'));
   return html`<h1 class="spaced">Access</h1><${Wrong} why=${why} />

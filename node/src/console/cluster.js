@@ -1,6 +1,6 @@
 /** The Cluster view: health, replication progress, findings and charts. The node computes the verdict; this module only renders it. */
 import { html, useRef, useState } from './preact.js';
-import { Command, ask, clock, count, nameCluster, page, size, span, useTicking, visible } from './kit.js';
+import { Command, ask, clock, count, curl, nameCluster, page, path, quoted, size, span, useTicking, visible } from './kit.js';
 
 /** @typedef {{ id: string, slot: number, leader: boolean, client_address: string, lag: number | null, health: string, version: string | null, disk_low: boolean }} Member */
 /** @typedef {{ id: string, heard_ms_ago: number | null, behind_ms: number | null, free_bytes: number | null }} Standing */
@@ -94,6 +94,16 @@ const Backups = ({ backups: { newest, age_ms, destination, interval_ms, encrypte
   ].map(([name, value]) => html`<div><dt>${name}</dt><dd>${visible(value)}</dd></div>`)}</dl>
   ${notes.map(note => html`<p class="soft small">Note: ${visible(note)}.</p>`)}</section>`;
 
+/** Shows how to write a first key, under a name that the user may write. */
+function FirstSteps() {
+  const key = page.rights.example('write', 'hello');
+  if (!key) return null;
+
+  const request = { target: `v1/kv/${path(key)}`, method: 'PUT', headers: { 'Content-Type': 'application/json' }, body: '{"value":"world"}' };
+  return html`<section class="todo calm" aria-label="First steps"><h2>Write the first key</h2><p>Run one of these commands on any machine that can reach a node, or use the Keys view.</p>
+    <${Command} run=${curl(request)} /><${Command} run=${`balsa put ${quoted(key)} world`} /></section>`;
+}
+
 export function Cluster() {
   const [seen, setSeen] = useState(/** @type {{ cluster: Seen, at: number } | null} */ (null));
   const [samples, setSamples] = useState(/** @type {Samples | null} */ (null));
@@ -123,8 +133,7 @@ export function Cluster() {
     ${cluster.members.length > 0 && html`<${Raft} seen=${cluster} isOld=${isLost} />`}
     ${!isLost && cluster.findings.map(finding => html`<${ToDo} finding=${finding} />`)}
     ${!isLost && cluster.backups && html`<${Backups} backups=${cluster.backups} />`}
-    ${isNew ? html`<section class="todo calm" aria-label="First steps"><h2>Write the first key</h2><p>Run one of these commands on any machine that can reach a node, or use the Keys view.</p>
-        <${Command} run=${`curl -X PUT ${new URL('../v1/kv/hello', location.href)} -H 'Content-Type: application/json' -d '{"value":"world"}'`} /><${Command} run="balsa put hello world" /></section>`
+    ${isNew ? html`<${FirstSteps} />`
       : samples && samples.at_ms.length > 1 && html`<section class="section"><div class="row"><h2>Load and latency</h2><span class="soft">of slot ${cluster.slot}, which serves this page</span></div><${Charts} samples=${samples} /></section>`}
     ${samples && html`<section class="section"><div class="row"><h2>Recent events</h2></div><ul class="events">${samples.events.map(event => html`<li><time>${clock(event.at_ms)}</time><span>${visible(event.text)}</span></li>`)}</ul></section>`}`;
 }

@@ -1,6 +1,6 @@
 /** The History tab: a key's past revisions, with a diff for each change. */
 import { html, useEffect, useRef, useState } from './preact.js';
-import { Concealed, Wrong, ask, copy, count, setPage, toast, visible, watch } from './kit.js';
+import { Concealed, Wrong, ask, copy, count, page, setPage, toast, visible, watch } from './kit.js';
 import { arranged, difference, fault, parts, unquoted } from './json.js';
 import { item, putBack, read, revisions, when } from './store.js';
 
@@ -76,5 +76,5 @@ export function History({ name, now, at, onSaved }) {
   return html`<div class="history"><ol aria-label="Revisions">${past.changes.slice(0, listed).map(one => html`<li key=${one.revision}><button aria-pressed=${String(one === change)} onClick=${() => setChosen(one.revision)}><span class="nums">${one.item ? (one.item.version === 1 ? 'Created' : 'Changed') : 'Deleted'} at ${count(one.revision)}</span><span class="soft small">${stamps && visible(when(stamps.find(stamp => stamp.revision === one.revision)))}</span></button></li>`)}
       ${past.changes.length > listed ? html`<li><button onClick=${() => setListed(listed + LISTED)}>Show more</button></li>` : past.oldest > 0 && !begins && html`<li class="soft small">History begins at revision ${count(past.oldest)}.</li>`}</ol>
     <div><${Difference} old=${change.before} now=${then} />
-      <div class="row under">${then && !isNow && html`<button class="button main" onClick=${back}>Restore this value</button>`}${then?.text != null && html`<button class="button" onClick=${() => copy(then.text ?? '')}>Copy the value</button>`}</div></div></div>`;
+      <div class="row under">${then && !isNow && page.rights.has('write', name) && html`<button class="button main" onClick=${back}>Restore this value</button>`}${then?.text != null && html`<button class="button" onClick=${() => copy(then.text ?? '')}>Copy the value</button>`}</div></div></div>`;
 }

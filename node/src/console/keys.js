@@ -4,10 +4,10 @@ import { parts } from './json.js';
 import { Matches } from './search.js';
 import { readKeys, revert } from './store.js';
 import { Key, askForKey } from './value.js';
-import { Wrong, ask, askPerson, count, go, looksSecret, permittedPrefixes, plain, send, setPage, toast, usePage, useTicking, visible, write } from './kit.js';
+import { Wrong, ask, askPerson, count, go, looksSecret, plain, send, setPage, toast, usePage, useTicking, visible, write } from './kit.js';
 
 /** @typedef {{ items: { key: string, revision: number, lease?: number, shown?: string }[], folders: { folder: string, keys: number, more?: boolean }[], more: boolean, cursor?: string, revision: number, isOld?: boolean }} Level */
-/** @typedef {{ path: string, name: string, depth: number, kind: 'key' | 'folder' | 'more', keys?: string, isOpen?: boolean, ends?: boolean, value?: string }} Row */
+/** @typedef {{ path: string, name: string, depth: number, kind: 'key' | 'folder' | 'more', keys?: string, isOpen?: boolean, ends?: boolean, isReadOnly?: boolean, value?: string }} Row */
 
 const PAGE = 200, ROW_PX = 32;
 /** A tree level whose response exceeds this many bytes is shown without values. */
@@ -59,11 +59,30 @@ function rows(levels, prefix, depth, above = prefix) {
   return shown.more ? [...all, { path: prefix, name: 'Show more', depth, kind: 'more' }] : all;
 }
 
+/** Returns the folder of a key, with its final slash. @param {string} key */
+const folderOf = key => key.slice(0, key.lastIndexOf('/') + 1);
+
+/**
+ * Returns the rows for a prefix or a single key that a role grants, as a root of the tree.
+ * @param {Map<string, Level>} levels @param {import('./kit.js').Scope} scope @param {import('./kit.js').Rights} rights @returns {Row[]}
+ */
+function rootRows(levels, { name, isKey }, rights) {
+  const root = { path: name, name, depth: 0 };
+  if (isKey) return [{ ...root, kind: 'key', isReadOnly: !rights.has('write', name) }];
+
+  const isOpen = open.has(name);
+  const children = isOpen ? rows(levels, name, 1, folderOf(name)) : [];
+  return [{ ...root, kind: 'folder', isOpen, isReadOnly: rights.scopes('write', name).length === 0 }, ...children];
+}
+
 /** @param {{ place: import('./kit.js').Place }} props */
 export function Keys({ place }) {
-  const { key, search, at, tab } = place, { hidesValues } = usePage();
+  const { key, search, at, tab } = place, { hidesValues, rights } = usePage();
+  // A user who may read only parts of the prefix gets those parts as the roots of the tree.
+  const roots = rights.scopes('read', search), seesAll = rights.hasAll('read', search);
+  const rootPrefixes = roots.filter(root => !root.isKey).map(root => root.name);
   const [levels, setLevels] = useState(/** @type {Map<string, Level>} */ (new Map())), [why, setWhy] = useState(''), [, again] = useState(0);
-  const [top, setTop] = useState(0), [focus, setFocus] = useState(''), [roots, setRoots] = useState(/** @type {string[]} */ ([]));
+  const [top, setTop] = useState(0), [focus, setFocus] = useState('');
   const box = useRef(/** @type {any} */ (null)), wanted = useRef('');
   wanted.current = `${search}\n${at}`;
   const shown = useRef(levels);
@@ -72,6 +91,7 @@ export function Keys({ place }) {
   const redraw = () => again(/** @param {number} times */ times => times + 1);
 
   const load = async (/** @type {string} */ prefix, /** @type {string} */ cursor = '') => {
+    if (!rights.hasAll('read', prefix)) return;
     const asked = wanted.current, found = await level(prefix, at, cursor);
     if (asked !== wanted.current) return;
     setLevels(/** @param {Map<string, Level>} had */ had => {
@@ -81,8 +101,9 @@ export function Keys({ place }) {
   };
   // Expand the folders that contain the selected key.
   useEffect(() => {
-    for (let end = key.indexOf('/', search.length) + 1; end; end = key.indexOf('/', end) + 1) {
-      const folder = key.slice(0, end);
+    const folders = seesAll ? [] : rootPrefixes.filter(root => key.startsWith(root));
+    for (let end = key.indexOf('/', search.length) + 1; end; end = key.indexOf('/', end) + 1) folders.push(key.slice(0, end));
+    for (const folder of folders) {
       if (!open.has(folder)) { open.add(folder); load(folder).catch(() => {}); }
     }
   }, [key]);
@@ -91,20 +112,15 @@ export function Keys({ place }) {
   // Refresh the expanded folders periodically.
   useTicking(async () => {
     try {
-      const begin = roots.length && !search ? roots : [search];
-      await Promise.all([...new Set([...begin, ...open])].filter(isShort).filter(prefix => prefix.startsWith(search) || prefix === search).map(prefix => load(prefix)));
+      await Promise.all([...new Set([...rootPrefixes, ...open])].filter(isShort).filter(prefix => prefix.startsWith(search)).map(prefix => load(prefix)));
       setWhy('');
     } catch (error) {
-      if (/** @type {any} */ (error).status !== 403 || roots.length && !search) { if (/** @type {any} */ (error).status) return setWhy(/** @type {Error} */ (error).message); throw error; }
-      if (search) return setWhy('');
-      // A caller that may read only some prefixes gets those prefixes as the roots of the tree.
-      const allowed = await permittedPrefixes(['read']);
-      if (!allowed.length) return setWhy('You do not have permission to read any keys.');
-      setRoots(allowed);
+      if (!(/** @type {any} */ (error).status)) throw error;
+      setWhy(/** @type {Error} */ (error).message);
     }
-  }, at ? 3_600_000 : 5_000, [search, at, roots]);
+  }, at ? 3_600_000 : 5_000, [search, at]);
 
-  const all = roots.length && !search ? roots.flatMap(root => [{ path: root, name: root, depth: 0, kind: /** @type {const} */ ('folder'), keys: '', isOpen: open.has(root) }, ...(open.has(root) ? rows(levels, root, 1) : [])]) : rows(levels, search, 0, search ? '' : search);
+  const all = seesAll ? rows(levels, search, 0, '') : roots.flatMap(root => rootRows(levels, root, rights));
   const height = Math.min(all.length, 20) * ROW_PX, from = Math.max(0, Math.min(Math.floor(top / ROW_PX), all.length - 20) - 10), seen = all.slice(from, from + 45);
   const focused = Math.max(0, all.findIndex(row => row.path + row.kind === focus));
 
@@ -140,9 +156,9 @@ export function Keys({ place }) {
     };
     askPerson({ title: 'Browse a past revision', text: 'A time works too, such as 14:02 (UTC) or 1h ago.', field: { label: 'At revision' }, action: 'Show', onYes: show });
   };
-  const folder = key.includes('/') ? key.slice(0, key.lastIndexOf('/') + 1) : [...open].at(-1) ?? '';
+  const folder = folderOf(key) || ([...open].at(-1) ?? '');
   const isFolderVisible = folder !== '' && all.some(row => folder === search || row.kind === 'folder' && row.path === folder);
-  const changed = () => { for (const prefix of [search, key.slice(0, key.lastIndexOf('/') + 1)].filter(isShort)) load(prefix).catch(() => {}); };
+  const refresh = () => { for (const prefix of [...new Set([...rootPrefixes, folderOf(key)])].filter(isShort)) load(prefix).catch(() => {}); };
   const clear = (/** @type {string} */ prefix) => askPerson({
     title: `Delete ${plain(prefix)}?`, text: 'This deletes all keys with this prefix. They can be restored until the history is compacted. Type the prefix to confirm.', field: { label: 'Folder' }, expect: prefix, action: 'Delete all keys',
     onYes: async () => {
@@ -151,26 +167,28 @@ export function Keys({ place }) {
       if (done.status !== 200) return setWhy(done.problem?.detail ?? 'The request failed.');
       const { deleted, revisions } = JSON.parse(done.text);
       go({ key: '' });
-      load(search);
-      const restore = () => revert(revisions, prefix, true, () => {}).then(({ denied }) => denied ? Promise.reject(new Error(denied)) : revert(revisions, prefix, false, keys => toast(`Handled ${count(keys)} keys …`)))
-        .then(({ totals }) => { toast(`${count(totals.put.count)} keys restored.`); load(search); }, error => setWhy(error.message));
+      refresh();
+      const scopes = [{ name: prefix, isKey: false }];
+      const restore = () => revert(revisions, scopes, true, () => {}).then(({ denied }) => denied ? Promise.reject(new Error(denied)) : revert(revisions, scopes, false, keys => toast(`Handled ${count(keys)} keys …`)))
+        .then(({ totals }) => { toast(`${count(totals.put.count)} keys restored.`); refresh(); }, error => setWhy(error.message));
       toast(`${count(deleted)} keys deleted.`, revisions && 'Restore them', restore);
     },
   });
   return html`<div class=${'keys' + (key ? ' has-key' : '')}>
     <div class="tree"><div class="row"><label><span class="vh">Revision</span><select class="field" value=${at ? 'at' : ''} onChange=${choose}><option value="">Now, live</option>${at && html`<option value="at">At revision ${count(Number(at))}</option>`}<option value="revision">At a revision…</option></select></label>
-        <button class="button push" disabled=${at !== ''} onClick=${() => askForKey(folder, name => go({ key: name, tab: 'value' }))}>New key</button></div>
-      ${levels.get(search)?.isOld && html`<p class="old">No quorum is available. This is the node's local data, which may be stale.</p>`}
+        <button class="button push" disabled=${at !== '' || rights.scopes('write').length === 0} onClick=${() => askForKey(folder, name => go({ key: name, tab: 'value' }))}>New key</button></div>
+      ${rootPrefixes.some(prefix => levels.get(prefix)?.isOld) && html`<p class="old">No quorum is available. This is the node's local data, which may be stale.</p>`}
       ${at && html`<p class="old">You are viewing revision ${count(Number(at))}. It is read-only, but you can restore values from it.</p>`}
       <${Wrong} why=${why} />
+      ${!search && roots.length === 0 && html`<p class="none soft">You do not have permission to read any keys.</p>`}
       ${all.length ? html`<div class="rows" ref=${box} style=${{ height: height + 'px' }} onScroll=${(/** @type {any} */ event) => setTop(event.target.scrollTop)}>
         <ul role="tree" aria-label="Keys" style=${{ height: all.length * ROW_PX + 'px' }} onKeyDown=${typed}>${seen.map((row, index) => html`<li key=${row.path + row.kind} role="treeitem" tabindex=${from + index === focused ? 0 : -1} aria-level=${row.depth + 1} aria-expanded=${row.kind === 'folder' ? String(row.isOpen) : undefined} aria-selected=${String(row.path === key && row.kind === 'key')}
           style=${{ '--depth': row.depth, top: (from + index) * ROW_PX + 'px' }} onClick=${() => { setFocus(row.path + row.kind); pick(row); }}>
           <span class="twist" aria-hidden="true">${row.kind === 'folder' ? (row.isOpen ? '▼' : '▶') : ''}</span><span class="name">${row.kind === 'more' ? row.name : row.name ? visible(row.name) : html`<i>the folder's own key</i>`}</span>
-          ${row.ends && html`<span class="tag">expires</span>`}<span class="more nums">${row.keys ?? (row.value && (hidesValues ? MASK : visible(row.value)))}</span></li>`)}</ul></div>`
+          ${row.ends && html`<span class="tag">expires</span>`}${row.isReadOnly && html`<span class="tag">read-only</span>`}<span class="more nums">${row.keys ?? (row.value && (hidesValues ? MASK : visible(row.value)))}</span></li>`)}</ul></div>`
       : !why && levels.has(search) && html`<p class="none soft">${search ? html`No key starts with ${visible(search)}.` : 'There are no keys yet.'}</p>`}
       ${search && html`<${Matches} text=${search} at=${at} />`}
-      ${isFolderVisible && !at && html`<div class="row below"><button class="button quiet" onClick=${() => clear(folder)}>Delete ${visible(folder)}…</button></div>`}</div>
-    ${key ? html`<${Key} key=${`${key}\n${at}`} name=${key} tab=${tab} at=${at} onTab=${(/** @type {string} */ tab) => go({ tab })} onBack=${() => go({ key: '' })} onChange=${changed} />`
+      ${isFolderVisible && !at && rights.hasAll('write', folder) && html`<div class="row below"><button class="button quiet" onClick=${() => clear(folder)}>Delete ${visible(folder)}…</button></div>`}</div>
+    ${key ? html`<${Key} key=${`${key}\n${at}`} name=${key} tab=${tab} at=${at} onTab=${(/** @type {string} */ tab) => go({ tab })} onBack=${() => go({ key: '' })} onChange=${refresh} />`
       : html`<div class="item soft aside"><h1 class="vh">Keys</h1>Select a key, or press / and type a part of its name.</div>`}</div>`;
 }

@@ -1,4 +1,4 @@
-/** Helpers for all views: requests, routing, formatting and dialogs. The console never parses strings as HTML, which prevents XSS. */
+/** Helpers for all views: permissions, requests, routing, formatting and dialogs. The console never parses strings as HTML, which prevents XSS. */
 import { html, useEffect, useRef, useState } from './preact.js';
 
 /** @typedef {{ detail: string, code: string, status: number, outcome?: string, current_revision?: number, oldest_revision?: number }} Problem */
@@ -46,8 +46,86 @@ export function preference(name, value) {
   } catch { return null; }
 }
 
-/** State that all views share. */
-export const page = { request: /** @type {Asking & { target: string }} */ ({ target: 'v1/cluster' }), cluster: '', hidesValues: preference('values') === 'hidden', lostAt: 0, needsToken: '', toast: /** @type {Toast | null} */ (null), dialog: /** @type {any} */ (null) };
+/** The keys or locks that a rule covers: all with the prefix `name`, or only the key `name`. @typedef {{ name: string, isKey: boolean }} Scope */
+/** @typedef {{ prefix: string, can: string[] }} Rule */
+
+/** The suffix that limits a rule to one key. */
+const END_OF_KEY = '{end}';
+
+/** @param {Scope} outer @param {Scope} inner */
+const contains = (outer, inner) => (outer.isKey ? inner.isKey && inner.name === outer.name : inner.name.startsWith(outer.name));
+
+/** Formats scopes for a sentence. @param {Scope[]} scopes */
+export const scopeNames = scopes => scopes.map(({ name, isKey }) => (isKey ? `${name} (exactly)` : name)).join(', ');
+
+/**
+ * The user's permissions. A node rejects a request for a range that is only partly permitted, so a view sends one request for
+ * each of its `scopes`, and offers only the actions that `has` or `hasAll` allows. The node still authorizes every request.
+ */
+export class Rights {
+  /** @param {{ admin: boolean, roles: string[], allow: Rule[] }} caller the response of `GET /v1/whoami` */
+  constructor({ admin, roles, allow }) {
+    this.isAdmin = admin;
+    this.roles = roles;
+    this.rules = allow;
+  }
+
+  /**
+   * Returns the parts of a prefix on which the user has a permission. They are sorted, and do not overlap.
+   * @param {string | string[]} rights a permission, or several of which one suffices @param {string} [prefix] @returns {Scope[]}
+   */
+  scopes(rights, prefix = '') {
+    const whole = { name: prefix, isKey: false };
+    const granted = this.#granted([rights].flat());
+    if (granted.some(scope => contains(scope, whole))) return [whole];
+
+    /** @type {Scope[]} */
+    let outermost = [];
+    for (const scope of granted.filter(scope => contains(whole, scope))) {
+      if (outermost.some(other => contains(other, scope))) continue;
+      outermost = [...outermost.filter(other => !contains(scope, other)), scope];
+    }
+    return outermost.sort((a, b) => (a.name < b.name ? -1 : 1));
+  }
+
+  /** Returns whether the user has a permission on a key or lock. @param {string} right @param {string} name */
+  has(right, name) {
+    return this.#granted([right]).some(scope => contains(scope, { name, isKey: true }));
+  }
+
+  /** Returns whether the user has a permission on a whole prefix. @param {string} right @param {string} prefix */
+  hasAll(right, prefix) {
+    return this.#granted([right]).some(scope => contains(scope, { name: prefix, isKey: false }));
+  }
+
+  /** Returns a name on which the user has a permission, for a sample command. @param {string} right @param {string} word */
+  example(right, word) {
+    const [scope] = this.scopes(right);
+    return scope && (scope.isKey ? scope.name : scope.name + word);
+  }
+
+  /** @param {string[]} rights @returns {Scope[]} */
+  #granted(rights) {
+    if (this.isAdmin) return [{ name: '', isKey: false }];
+
+    return this.rules.filter(rule => rule.can.some(right => rights.includes(right))).map(({ prefix }) => {
+      const isKey = prefix.endsWith(END_OF_KEY);
+      return { name: isKey ? prefix.slice(0, -END_OF_KEY.length) : prefix, isKey };
+    });
+  }
+}
+
+/** State that all views share. Until the node has reported the user's `rights`, they restrict nothing. */
+export const page = {
+  request: /** @type {Asking & { target: string }} */ ({ target: 'v1/cluster' }),
+  cluster: '',
+  rights: new Rights({ admin: true, roles: [], allow: [] }),
+  hidesValues: preference('values') === 'hidden',
+  lostAt: 0,
+  needsToken: '',
+  toast: /** @type {Toast | null} */ (null),
+  dialog: /** @type {any} */ (null),
+};
 /** @typedef {{ text: string, action?: string, act?: () => void }} Toast */
 /** @type {Set<() => void>} */
 const listeners = new Set();
@@ -93,14 +171,6 @@ function rejection(detail) {
   if (detail.includes('without TLS')) return 'Tokens work only over https://. Replace this token, because it was sent unencrypted.';
   if (detail.includes('issuer')) return `This token was not accepted: ${detail}.`;
   return detail.includes('expired') ? 'Your token has expired.' : 'This token was not accepted. It may be incomplete, revoked, or for another cluster.';
-}
-
-/** Returns the outermost prefixes on which the user has one of `rights`. @param {string[]} rights @returns {Promise<string[]>} */
-export async function permittedPrefixes(rights) {
-  /** @type {{ allow?: { prefix: string, can: string[] }[] }} */
-  const { allow } = JSON.parse((await ask('v1/whoami', { quiet: true })).text);
-  const all = allow?.filter(rule => rule.can.some(right => right === 'admin' || rights.includes(right))).map(rule => rule.prefix).filter(prefix => !prefix.endsWith('{end}')) ?? [''];
-  return [...new Set(all)].filter(prefix => !all.some(other => other !== prefix && prefix.startsWith(other))).sort();
 }
 
 /**

@@ -1,6 +1,6 @@
 /** The Load view: the callers and prefixes that cause the most traffic. */
 import { html, useState } from './preact.js';
-import { Command, Wrong, ask, size, useTicking, visible } from './kit.js';
+import { Command, Wrong, ask, page, size, useTicking, visible } from './kit.js';
 
 /** @typedef {{ caller: string, address?: string, prefix: string, per_second: Record<string, number> }} Traffic */
 /** @typedef {Record<string, (row: Traffic) => string>} Columns */
@@ -24,12 +24,19 @@ const Ranking = ({ title, rows, columns }) => html`<section class="section"><h2>
     <tbody>${rows.slice(0, ROWS).map(row => html`<tr>${Object.entries(columns).map(([name, cell]) => html`<td class=${name in RATES ? 'nums' : 'mono'} data-label=${name}>${visible(cell(row))}</td>`)}</tr>`)}</tbody></table></section>`;
 
 export function Load() {
+  if (page.rights.isAdmin) return html`<${Rankings} />`;
+
+  return html`<h1 class="spaced">Load</h1>
+    <p class="soft">Only administrators can see the load, because it names the callers and prefixes of all teams. To see how much space your keys take:</p><${Command} run="balsa du" />`;
+}
+
+function Rankings() {
   const [top, setTop] = useState(/** @type {{ callers: Traffic[], prefixes: Traffic[], missing: string[] } | null} */ (null)), [why, setWhy] = useState('');
   useTicking(async () => {
     const answer = await ask('v1/top');
     const found = answer.status === 200 ? JSON.parse(answer.text) : null;
     setTop(found);
-    setWhy(answer.status === 403 ? 'Only administrators can see the load.' : found?.missing.join('; ') ?? answer.problem?.detail ?? 'The request failed.');
+    setWhy(found?.missing.join('; ') ?? answer.problem?.detail ?? 'The request failed.');
   }, 3_000, []);
   return html`<h1 class="spaced">Load</h1><${Wrong} why=${why} />
     ${top && html`<p class="soft">Averages of the last 15 to 30 seconds, over all members and both APIs. To see which prefixes fill the disk:</p><${Command} run="balsa du" />

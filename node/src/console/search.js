@@ -1,16 +1,16 @@
 /** The search within key names. The API selects only by prefix, so the browser reads the names and filters them. */
 import { html, useEffect, useState } from './preact.js';
-import { readKeys } from './store.js';
-import { count, go, permittedPrefixes, visible } from './kit.js';
+import { range, readKeys } from './store.js';
+import { count, go, page, visible } from './kit.js';
 
 const MATCHES_MAX = 100, NAMES_MAX = 100_000, TYPING_PAUSE_MS = 300;
 
 /** Yields the names of all keys that the user may read, a page at a time. @param {string} at @returns {AsyncGenerator<string[]>} */
 async function* names(at) {
-  for (const prefix of await permittedPrefixes(['read'])) {
+  for (const scope of page.rights.scopes('read')) {
     let cursor = '';
     do {
-      const response = await readKeys(`v1/kv?${new URLSearchParams({ prefix, keys_only: '', cursor, ...(at && { revision: at }) })}`);
+      const response = await readKeys(`v1/kv?${new URLSearchParams({ ...range(scope), keys_only: '', cursor, ...(at && { revision: at }) })}`);
       if (response.status !== 200) throw new Error(response.problem?.detail ?? 'The search failed.');
       const found = JSON.parse(response.text);
       yield found.items.map((/** @type {{ key: string }} */ item) => item.key);
@@ -28,9 +28,9 @@ export function Matches({ text, at }) {
     const search = async () => {
       const keys = [];
       let read = 0;
-      for await (const page of names(at)) {
-        keys.push(...page.filter(key => key.toLowerCase().includes(text.toLowerCase())));
-        read += page.length;
+      for await (const batch of names(at)) {
+        keys.push(...batch.filter(key => key.toLowerCase().includes(text.toLowerCase())));
+        read += batch.length;
         if (keys.length > MATCHES_MAX) return show(keys, `These are the first ${MATCHES_MAX} matches.`);
         if (isCancelled || read > NAMES_MAX) return show(keys, `Only the first ${count(read)} names were searched.`);
         show(keys, 'Searching …');

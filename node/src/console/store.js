@@ -3,6 +3,7 @@ import { ask, isChangedByBrowsers, path, timestamp, write } from './kit.js';
 import { parts } from './json.js';
 
 /** @typedef {import('./kit.js').Answer} Answer */
+/** @typedef {import('./kit.js').Scope} Scope */
 /** A key's state at one revision. `type`: null for JSON, empty for a value written through the etcd API; `text`: JSON, or text of this type; `base64`: a value that is not UTF-8.
  * @typedef {{ revision: number, version: number, text: string | null, base64: string | null, type: string | null, bytes: number, lease?: string, ttl_ms?: number }} Item */
 /** A value to write. @typedef {{ text: string | null, base64?: string | null, type: string | null }} Content */
@@ -12,6 +13,11 @@ const READ_TIMEOUT_MS = 2_000;
 
 /** @param {Answer} answer */
 const failed = answer => Object.assign(new Error(answer.problem?.detail ?? `The node responded with status ${answer.status}.`), { status: answer.status, code: answer.problem?.code });
+
+/** Returns the parameters that select a scope in `GET /v1/kv`. @param {Scope} scope @returns {Record<string, string>} */
+export const range = ({ name, isKey }) => (isKey ? { start: name, end: name + '\0' } : { prefix: name });
+/** Returns the parameters that select a scope in the history and in an undo. @param {Scope} scope @returns {Record<string, string>} */
+const selector = ({ name, isKey }) => (isKey ? { key: name } : { prefix: name });
 
 /** Parses an item of a response, and keeps the exact text of its value. @param {string} json @returns {Item} */
 export function item(json) {
@@ -112,29 +118,39 @@ const NAMED = 5;
 /** The number of keys and the first few, for each list. @typedef {Record<string, { count: number, first: string[] }>} Totals */
 
 /**
- * Reverts revisions batch by batch, or previews that. `related` has other revisions that seem to belong to the same operation.
- * @param {string} revisions @param {string} prefix @param {boolean} dry_run @param {(keys: number) => void} onProgress
- * @returns {Promise<{ totals: Totals, related?: string, denied?: string }>}
+ * Reverts revisions scope by scope and batch by batch, or previews that. `changed` has the scopes in which keys are put or deleted,
+ * and `related` has other revisions that seem to belong to the same operation.
+ * @param {string} revisions @param {Scope[]} scopes @param {boolean} dry_run @param {(keys: number) => void} onProgress
+ * @returns {Promise<{ totals: Totals, changed: Scope[], related?: string, denied?: string }>}
  */
-export async function revert(revisions, prefix, dry_run, onProgress) {
+export async function revert(revisions, scopes, dry_run, onProgress) {
   /** @type {Totals} */
   const totals = Object.fromEntries(REVERT_LISTS.map(name => [name, { count: 0, first: [] }]));
-  for (let cursor, related, denied, done = 0; ;) {
-    const request = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ revisions, prefix, cursor, dry_run }) };
-    const answer = await (dry_run ? ask : write)('v1/undo', request);
-    if (answer.status !== 200) throw failed(answer);
-    const batch = JSON.parse(answer.text);
-    for (const [name, total] of Object.entries(totals)) {
-      total.count += batch[name].length;
-      total.first = [...total.first, ...batch[name]].slice(0, NAMED);
-      done += batch[name].length;
+  /** @type {Set<Scope>} */
+  const changed = new Set();
+  let related, denied, done = 0;
+  for (const scope of scopes) {
+    for (let cursor; ;) {
+      const request = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ revisions, ...selector(scope), cursor, dry_run }) };
+      const answer = await (dry_run ? ask : write)('v1/undo', request);
+      if (answer.status !== 200) throw failed(answer);
+
+      const batch = JSON.parse(answer.text);
+      for (const [name, total] of Object.entries(totals)) {
+        total.count += batch[name].length;
+        total.first = [...total.first, ...batch[name]].slice(0, NAMED);
+        done += batch[name].length;
+      }
+      if (batch.put.length || batch.deleted.length) changed.add(scope);
+      related ??= batch.related;
+      denied ??= batch.denied?.detail;
+
+      if (!batch.cursor) break;
+      cursor = batch.cursor;
+      onProgress(done);
     }
-    related ??= batch.related;
-    denied ??= batch.denied?.detail;
-    if (!batch.cursor) return { totals, related, denied };
-    cursor = batch.cursor;
-    onProgress(done);
   }
+  return { totals, changed: [...changed], related, denied };
 }
 
 /** @typedef {{ revision: number, time_ms?: number, author?: string, put: number, deleted: number, keys: string[] }} Summary */
@@ -144,7 +160,7 @@ export async function revisions(query, limit, signal) {
   /** @type {Summary[]} */
   const found = [];
   for (let until = ''; ;) {
-    const answer = await ask(`v1/history?${new URLSearchParams({ ...query, limit: String(limit - found.length), ...(until && { until }) })}`, { quiet: 'key' in query });
+    const answer = await ask(`v1/history?${new URLSearchParams({ ...query, limit: String(limit - found.length), ...(until && { until }) })}`, { quiet: 'until' in query });
     signal?.throwIfAborted();
     if (answer.status !== 200) throw failed(answer);
     const page = JSON.parse(answer.text);
@@ -152,6 +168,31 @@ export async function revisions(query, limit, signal) {
     if (!page.next || found.length === limit) return found;
     until = String(page.next);
   }
+}
+
+/** A revision's summary over several scopes, with those that it changed. @typedef {Summary & { scopes: Scope[] }} MergedSummary */
+
+/**
+ * Returns the newest `limit` revisions that changed any of the scopes, which must not overlap.
+ * @param {Scope[]} scopes @param {Record<string, string>} filter @param {number} limit @param {AbortSignal} signal
+ * @returns {Promise<MergedSummary[]>}
+ */
+export async function mergedRevisions(scopes, filter, limit, signal) {
+  const lists = await Promise.all(scopes.map(scope => revisions({ ...selector(scope), ...filter }, limit, signal)));
+
+  /** @type {Map<number, MergedSummary>} */
+  const merged = new Map();
+  for (const [index, list] of lists.entries()) {
+    for (const part of list) {
+      const whole = merged.get(part.revision) ?? { ...part, put: 0, deleted: 0, keys: [], scopes: [] };
+      whole.put += part.put;
+      whole.deleted += part.deleted;
+      whole.keys.push(...part.keys);
+      whole.scopes.push(scopes[index]);
+      merged.set(part.revision, whole);
+    }
+  }
+  return [...merged.values()].sort((a, b) => b.revision - a.revision).slice(0, limit);
 }
 
 /** Formats a revision's time and author. @param {Summary} [summary] */

@@ -1,6 +1,6 @@
 /** The detail pane for one key: the value editor, the history, and usage examples. */
 import { html, useEffect, useMemo, useRef, useState } from './preact.js';
-import { Command, Concealed, Wrong, askPerson, count, curl, path, quoted, size, span, toast, useTicking, visible } from './kit.js';
+import { Command, Concealed, Wrong, askPerson, count, curl, page, path, quoted, scopeNames, size, span, toast, useTicking, visible } from './kit.js';
 import { arranged, compact, fault, tokens, unquoted } from './json.js';
 import { Difference, History } from './history.js';
 import { blob, putBack, read, set } from './store.js';
@@ -46,7 +46,8 @@ const editorText = (item, asJson) => ((!asJson && isEditableString(item) ? textO
 
 /** @param {{ name: string, now: Item | null, at: string, onSaved: () => void }} props */
 function Value({ name, now, at, onSaved }) {
-  const isOld = at !== '', draft = isOld ? undefined : drafts.get(name);
+  const isOld = at !== '', mayWrite = page.rights.has('write', name), isFixed = isOld || !mayWrite;
+  const draft = isFixed ? undefined : drafts.get(name);
   const [asJson, setAsJson] = useState(draft?.asJson ?? false), offered = (/** @type {Item | null} */ item) => editorText(item, asJson), saved = offered(now);
   const [text, setText] = useState(draft?.text ?? saved), [base, setBase] = useState(draft ? draft.base : now), [why, setWhy] = useState(''), [isBusy, setBusy] = useState(false);
   // The editor keeps the format of the value that the edit started from, even if the key has changed since.
@@ -54,7 +55,7 @@ function Value({ name, now, at, onSaved }) {
   const isChanged = text !== offered(base);
   // Show another client's change, unless the editor has different unsaved text.
   useEffect(() => { if (!isChanged || text === saved) { setBase(now); setText(saved); } }, [now?.revision]);
-  useEffect(() => { if (isChanged) drafts.set(name, { text, base, asJson }); else if (!isOld) drafts.delete(name); }, [text, base]);
+  useEffect(() => { if (isChanged) drafts.set(name, { text, base, asJson }); else if (!isFixed) drafts.delete(name); }, [text, base]);
   const conflict = isChanged && (now?.revision ?? 0) !== (base?.revision ?? 0);
   const problem = useMemo(() => (!isJson ? undefined : text ? fault(text) : { at: 0, why: 'a value is missing' }), [text, isJson]);
 
@@ -103,26 +104,32 @@ function Value({ name, now, at, onSaved }) {
     link.click();
     URL.revokeObjectURL(link.href);
   };
-  const bringBack = isOld && now && html`<button class="button main" onClick=${back}>Restore this value</button>`;
+  const bringBack = isOld && now && mayWrite && html`<button class="button main" onClick=${back}>Restore this value</button>`;
   if (now && (now.text === null || now.bytes > SHOWN_MAX)) {
-    return html`<div class="box"><p>${size(now.bytes)}${now.type ? ` of type ${now.type}` : ''}.</p><div class="row under">${bringBack}<button class="button" onClick=${download}>Save to a file</button>${!isOld && html`<button class="button danger push" onClick=${remove}>Delete</button>`}</div><${Wrong} why=${why} /></div>`;
+    return html`<div class="box"><p>${size(now.bytes)}${now.type ? ` of type ${now.type}` : ''}.</p><div class="row under">${bringBack}<button class="button" onClick=${download}>Save to a file</button>${!isFixed && html`<button class="button danger push" onClick=${remove}>Delete</button>`}</div><${Wrong} why=${why} /></div>`;
   }
-  const isReady = !isOld && !isBusy && !problem && isChanged && !conflict;
+  const isReady = !isFixed && !isBusy && !problem && isChanged && !conflict;
   const typed = (/** @type {KeyboardEvent} */ event) => {
     if ((event.ctrlKey || event.metaKey) && event.key === 's') { event.preventDefault(); if (isReady) save(base); }
   };
   const isMissing = !now && !text, line = problem && text.slice(0, problem.at).split('\n').length;
-  const standing = isOld ? (now ? `The value at revision ${count(Number(at))}.` : `There was no such key at revision ${count(Number(at))}.`) : isMissing ? 'There is no such key yet.'
-    : problem ? `Line ${line}: ${problem.why}.` : isChanged ? 'Not saved yet.' : isJson ? 'JSON, as saved.' : `${type || 'Text'}, as saved.`;
+  const standing = () => {
+    if (isOld) return now ? `The value at revision ${count(Number(at))}.` : `There was no such key at revision ${count(Number(at))}.`;
+    if (!mayWrite) return now ? 'You may read this key, but not change it.' : 'There is no such key, and you may not create it.';
+    if (isMissing) return 'There is no such key yet.';
+    if (problem) return `Line ${line}: ${problem.why}.`;
+    if (isChanged) return 'Not saved yet.';
+    return isJson ? 'JSON, as saved.' : `${type || 'Text'}, as saved.`;
+  };
   return html`<div onKeyDown=${typed}>
     ${conflict && html`<section class="todo" aria-label="Edit conflict"><h2>Another client has changed this key</h2><p>The diff shows their version (−) and yours (+).</p>
       <${Difference} old=${now} now=${{ text: written(), type }} /><div class="row under"><button class="button" onClick=${() => { setBase(now); setText(saved); }}>Take theirs</button><button class="button" disabled=${isBusy || Boolean(problem)} onClick=${() => save(now)}>Save mine</button></div></section>`}
-    <${Concealed}><${Editor} text=${text} isJson=${isJson} isFixed=${isOld} wrongAt=${problem?.at} onText=${setText} /><//>
-    <div class="row under">${bringBack}${!isOld && html`<button class="button main" disabled=${!isReady} onClick=${() => save(base)}>Save</button>
+    <${Concealed}><${Editor} text=${text} isJson=${isJson} isFixed=${isFixed} wrongAt=${problem?.at} onText=${setText} /><//>
+    <div class="row under">${bringBack}${!isFixed && html`<button class="button main" disabled=${!isReady} onClick=${() => save(base)}>Save</button>
       ${isJson && html`<button class="button" disabled=${Boolean(problem)} onClick=${() => setText(arranged(text))}>Format</button>`}`}
       ${isEditableString(base) && html`<button class="button" disabled=${isChanged} onClick=${switchForm}>${asJson ? 'Show as text' : 'Show as JSON'}</button>`}
-      <span id="standing" role="status" class=${problem && !isMissing && !isOld ? 'bad-text' : 'soft'}>${standing}</span>
-      ${!isOld && now && html`<button class="button danger push" disabled=${isBusy} onClick=${remove}>Delete</button>`}</div>
+      <span id="standing" role="status" class=${problem && !isMissing && !isFixed ? 'bad-text' : 'soft'}>${standing()}</span>
+      ${!isFixed && now && html`<button class="button danger push" disabled=${isBusy} onClick=${remove}>Delete</button>`}</div>
     <${Wrong} why=${why} /></div>`;
 }
 
@@ -154,5 +161,15 @@ export function Key({ name, tab, at, onTab, onBack, onChange }) {
     ${now === undefined ? null : tab === 'history' ? html`<${History} name=${name} now=${now} at=${at} onSaved=${saved} />` : tab === 'use' ? html`<${Use} name=${name} />` : html`<${Value} name=${name} now=${now} at=${at} onSaved=${saved} />`}</article>`;
 }
 
-/** Prompts for the name of a new key. @param {string} prefix @param {(key: string) => void} onKey */
-export const askForKey = (prefix, onKey) => askPerson({ title: 'New key', field: { label: 'Key name (slashes separate folders)', value: prefix }, action: 'Continue', onYes: name => name && onKey(name) });
+/** Prompts for the name of a new key, and suggests `folder` if the user may write there. @param {string} folder @param {(key: string) => void} onKey */
+export function askForKey(folder, onKey) {
+  const { rights } = page, writable = rights.scopes('write');
+  const [suggested] = [...rights.scopes('write', folder), ...writable];
+  askPerson({
+    title: 'New key',
+    text: rights.hasAll('write', '') ? undefined : `You may write under ${scopeNames(writable)}.`,
+    field: { label: 'Key name (slashes separate folders)', value: suggested.name },
+    action: 'Continue',
+    onYes: name => name && onKey(name),
+  });
+}
