@@ -8,6 +8,7 @@ import json
 import sys
 
 PROGRAMS = ("balsa-node", "balsa-client", "balsa-deploy")
+CONSOLE_LIBRARIES = (("htm", "3.1.1", "Apache-2.0"), ("js-yaml", "5.7.0", "MIT"), ("preact", "10", "MIT"))
 
 
 def linked(direct, roots):
@@ -49,7 +50,7 @@ def component(package):
 
 
 def of_console(name, version, licence):
-    """A library in node/src/console/preact.js."""
+    """A library that is vendored in node/src/console."""
     purl = f"pkg:npm/{name}@{version}"
     license = {"licenses": [{"expression": licence}]}
     return {"type": "library", "bom-ref": purl, "name": name, "version": version, "purl": purl, **license}
@@ -68,7 +69,7 @@ def main(out):
         "version": 1,
         "metadata": {"component": {"type": "container", "name": "balsa", "version": version}},
         "components": [component(packages[id]) for id in inside] 
-        + [of_console("htm", "3.1.1", "Apache-2.0"), of_console("preact", "10", "MIT")],
+        + [of_console(*library) for library in CONSOLE_LIBRARIES],
         "dependencies": [
             {"ref": name_of(packages[id]), "dependsOn": sorted({name_of(packages[dep]) for dep in direct[id]})}
             for id in inside

@@ -127,9 +127,16 @@ export function Cluster() {
   const isNew = cluster.store.revision === 0 && verdict.tone === 'good';
   const title = isLost ? `${verdict.tone === 'good' ? 'The cluster was healthy' : 'Last known state'} at ${clock(seen.at)}.` : isNew ? 'Your cluster is ready for its first key.' : verdict.title;
   const text = isLost ? 'This page has since lost the connection to its node. The cluster itself may still be working.' : verdict.text;
+  const facts = [
+    [isNew ? 'Keys' : 'Keys (approx.)', count(cluster.keys)],
+    ['Revision', count(cluster.store.revision)],
+    // A small store has no files yet: its keys are in the Raft log and the memtable until the first flush.
+    ...(storeBytes ? [['Store files', size(storeBytes)]] : []),
+    ['Feature level', cluster.feature_level],
+  ];
   return html`
     <div class="verdict"><div><h1 class=${isLost ? '' : TONES[verdict.tone]}>${visible(title)}</h1><p>${visible(text)}</p></div>
-      <dl class="facts">${[[isNew ? 'Keys' : 'Keys (approx.)', count(cluster.keys)], ['Revision', count(cluster.store.revision)], ['Store files', storeBytes == null ? 'unknown' : size(storeBytes)], ['Feature level', cluster.feature_level]].map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl></div>
+      <dl class="facts">${facts.map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl></div>
     ${cluster.members.length > 0 && html`<${Raft} seen=${cluster} isOld=${isLost} />`}
     ${!isLost && cluster.findings.map(finding => html`<${ToDo} finding=${finding} />`)}
     ${!isLost && cluster.backups && html`<${Backups} backups=${cluster.backups} />`}

@@ -4,6 +4,7 @@ import { Command, Concealed, Wrong, askPerson, count, curl, page, path, quoted, 
 import { arranged, compact, fault, tokens, unquoted } from './json.js';
 import { Difference, History } from './history.js';
 import { blob, putBack, read, set } from './store.js';
+import { languageOf, syntaxError } from './syntax.js';
 
 /** @typedef {import('./store.js').Item} Item */
 /** @typedef {import('./store.js').Content} Content */
@@ -11,7 +12,12 @@ import { blob, putBack, read, set } from './store.js';
 /** Limits for large values: the most tokens to highlight, the most bytes to pretty-print, and the most bytes to display. A larger value can only be downloaded. */
 const COLOURED_MAX = 1_200, ARRANGED_MAX = 256 << 10, SHOWN_MAX = 1 << 20;
 
-/** Unsaved edits by key, kept while the user visits other keys and views. @type {Map<string, { text: string, base: Item | null, asJson: boolean }>} */
+/** The content type of `balsa put --plain`. */
+const PLAIN = 'text/plain';
+/** The pause in typing after which a file's syntax is checked. */
+const TYPING_PAUSE_MS = 300;
+
+/** Unsaved edits by key, kept while the user visits other keys and views. @type {Map<string, { text: string, base: Item | null, asJson: boolean, newType: string | null }>} */
 const drafts = new Map();
 addEventListener('beforeunload', event => { if (drafts.size) event.preventDefault(); });
 
@@ -44,20 +50,43 @@ function isEditableString(item) {
 /** Returns the text for the editor, with LF line breaks, because a text area supports no others. @param {Item | null} item @param {boolean} asJson shows a string in its JSON form */
 const editorText = (item, asJson) => ((!asJson && isEditableString(item) ? textOf(item) : isArranged(item) ? arranged(item?.text ?? '') : item?.text) ?? '').replaceAll('\r\n', '\n');
 
+/** Lets the user choose the content type of a new key, where null means JSON. @param {{ type: string | null, onType: (type: string | null) => void }} props */
+const TypeChoice = ({ type, onType }) => html`<select class="field" aria-label="Store as" value=${type ?? ''} onChange=${(/** @type {any} */ event) => onType(event.target.value || null)}>
+  <option value="">JSON</option><option value=${PLAIN}>Plain text</option></select>`;
+
+/** Returns the syntax error in a file's text, once the user pauses. @param {string} name @param {string | null} text null: nothing to check */
+function useSyntaxError(name, text) {
+  const [error, setError] = useState('');
+  useEffect(() => {
+    const language = languageOf(name);
+    if (!language || text === null) return setError('');
+
+    let isOutdated = false;
+    const timer = setTimeout(() => syntaxError(language, text).then(found => isOutdated || setError(found)), TYPING_PAUSE_MS);
+    return () => { isOutdated = true; clearTimeout(timer); };
+  }, [name, text]);
+  return text === null ? '' : error;
+}
+
 /** @param {{ name: string, now: Item | null, at: string, onSaved: () => void }} props */
 function Value({ name, now, at, onSaved }) {
   const isOld = at !== '', mayWrite = page.rights.has('write', name), isFixed = isOld || !mayWrite;
   const draft = isFixed ? undefined : drafts.get(name);
   const [asJson, setAsJson] = useState(draft?.asJson ?? false), offered = (/** @type {Item | null} */ item) => editorText(item, asJson), saved = offered(now);
   const [text, setText] = useState(draft?.text ?? saved), [base, setBase] = useState(draft ? draft.base : now), [why, setWhy] = useState(''), [isBusy, setBusy] = useState(false);
+  const language = languageOf(name);
+  const [newType, setNewType] = useState(draft ? draft.newType : language === 'YAML' ? PLAIN : null);
   // The editor keeps the format of the value that the edit started from, even if the key has changed since.
-  const type = base?.type ?? null, isString = !asJson && isEditableString(base), isJson = type === null && !isString;
+  const type = base ? base.type : newType, isString = !asJson && isEditableString(base), isJson = type === null && !isString;
   const isChanged = text !== offered(base);
   // Show another client's change, unless the editor has different unsaved text.
   useEffect(() => { if (!isChanged || text === saved) { setBase(now); setText(saved); } }, [now?.revision]);
-  useEffect(() => { if (isChanged) drafts.set(name, { text, base, asJson }); else if (!isFixed) drafts.delete(name); }, [text, base]);
+  useEffect(() => { if (isChanged) drafts.set(name, { text, base, asJson, newType }); else if (!isFixed) drafts.delete(name); }, [text, base, newType]);
   const conflict = isChanged && (now?.revision ?? 0) !== (base?.revision ?? 0);
   const problem = useMemo(() => (!isJson ? undefined : text ? fault(text) : { at: 0, why: 'a value is missing' }), [text, isJson]);
+  // A file is stored as text or as a JSON string, which the editor may show in its JSON form.
+  const fileText = isJson ? unquoted(text.trim()) : text;
+  const warning = useSyntaxError(name, isChanged ? fileText : null);
 
   /** @param {Content | null} content @param {number} revision @param {string} said */
   const store = async (content, revision, said) => {
@@ -92,7 +121,17 @@ function Value({ name, now, at, onSaved }) {
     return isString ? JSON.stringify(lines) : lines;
   };
   const switchForm = () => { setAsJson(!asJson); setText(editorText(base, !asJson)); };
-  const save = (/** @type {Item | null} */ over) => store({ text: written(), type }, over?.revision ?? 0, 'Saved');
+  /** Saves the text. A file that does not parse needs confirmation, and is not rejected because it may be a template. @param {Item | null} over */
+  const save = async over => {
+    const proceed = () => store({ text: written(), type }, over?.revision ?? 0, 'Saved');
+    if (!language || fileText === null) return proceed();
+
+    setBusy(true);
+    const error = await syntaxError(language, fileText);
+    setBusy(false);
+    if (!error) return proceed();
+    askPerson({ title: `This may not be valid ${language}`, text: `${error} Programs that read this key may fail.`, action: 'Save anyway', onYes: proceed });
+  };
   const remove = () => now && store(null, now.revision, 'Deleted');
   const back = async () => {
     const answer = now && await putBack(name, now).catch(error => ({ status: 0, problem: { detail: error.message } }));
@@ -118,7 +157,7 @@ function Value({ name, now, at, onSaved }) {
     if (!mayWrite) return now ? 'You may read this key, but not change it.' : 'There is no such key, and you may not create it.';
     if (isMissing) return 'There is no such key yet.';
     if (problem) return `Line ${line}: ${problem.why}.`;
-    if (isChanged) return 'Not saved yet.';
+    if (isChanged) return warning || 'Not saved yet.';
     return isJson ? 'JSON, as saved.' : `${type || 'Text'}, as saved.`;
   };
   return html`<div onKeyDown=${typed}>
@@ -126,9 +165,10 @@ function Value({ name, now, at, onSaved }) {
       <${Difference} old=${now} now=${{ text: written(), type }} /><div class="row under"><button class="button" onClick=${() => { setBase(now); setText(saved); }}>Take theirs</button><button class="button" disabled=${isBusy || Boolean(problem)} onClick=${() => save(now)}>Save mine</button></div></section>`}
     <${Concealed}><${Editor} text=${text} isJson=${isJson} isFixed=${isFixed} wrongAt=${problem?.at} onText=${setText} /><//>
     <div class="row under">${bringBack}${!isFixed && html`<button class="button main" disabled=${!isReady} onClick=${() => save(base)}>Save</button>
+      ${!base && html`<${TypeChoice} type=${newType} onType=${setNewType} />`}
       ${isJson && html`<button class="button" disabled=${Boolean(problem)} onClick=${() => setText(arranged(text))}>Format</button>`}`}
       ${isEditableString(base) && html`<button class="button" disabled=${isChanged} onClick=${switchForm}>${asJson ? 'Show as text' : 'Show as JSON'}</button>`}
-      <span id="standing" role="status" class=${problem && !isMissing && !isFixed ? 'bad-text' : 'soft'}>${standing()}</span>
+      <span id="standing" role="status" class=${(problem || warning) && !isMissing && !isFixed ? 'bad-text' : 'soft'}>${standing()}</span>
       ${!isFixed && now && html`<button class="button danger push" disabled=${isBusy} onClick=${remove}>Delete</button>`}</div>
     <${Wrong} why=${why} /></div>`;
 }

@@ -53,6 +53,8 @@ const FILES: &[File] = files! {
     "search.js" "text/javascript; charset=utf-8",
     "store.js" "text/javascript; charset=utf-8",
     "locks.js" "text/javascript; charset=utf-8",
+    "syntax.js" "text/javascript; charset=utf-8",
+    "js-yaml.js" "text/javascript; charset=utf-8",
 };
 
 /// The `ETag` that all console files share. It changes when any of the files does.
