@@ -124,7 +124,7 @@ fn save(output: &Output, found: Items, args: ExportArgs) -> Result<(), CliError>
 }
 
 fn warn_about_export(output: &Output, found: &[Item], args: &ExportArgs) {
-    for (problem, keys) in formats::losses(found, args.format) {
+    for (problem, keys) in formats::losses(found, args.format, args.nested) {
         output.warn_about(keys.iter(), problem);
     }
     output.warn_about(
@@ -134,6 +134,10 @@ fn warn_about_export(output: &Output, found: &[Item], args: &ExportArgs) {
     output.warn_about(
         matching(found, |item| args.nested && formats::is_split(item, args.format)),
         "`import --flatten` would split this into other keys",
+    );
+    output.warn_about(
+        matching(found, |item| args.nested && keys::is_folder_marker(item)),
+        "this marker of a folder becomes an empty entry; `balsa sync --nested --once` leaves it out",
     );
     warn_about_other_folders(output, &args.prefix, found);
 }

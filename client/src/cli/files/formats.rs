@@ -45,8 +45,13 @@ const EXPANDED_BYTES_MAX: usize = 64 << 20;
 const DEPTH_MAX: usize = 64;
 const NOT_TEXT: &str = "this is not text, or is UTF-16 without a byte order mark";
 const DUPLICATE: &str = "set more than once; the last value is used";
-const UNEXPANDED: &str =
-    "variables such as ${NAME} are stored unexpanded; pipe the file through `envsubst` to expand them";
+const UNEXPANDED: &str = "variables such as ${NAME} are stored unexpanded; replace them with their values, \
+                          unless your program expands them, as Spring does";
+const CUT_AT_COMMENT: &str = "the text from # on is dropped as a comment; put the whole value in quotes to \
+                              keep it, or a space after the # if it is a comment";
+const JSON_TEXT: &str = "a list or an object becomes JSON text, which Spring misreads; for Spring, write a \
+                         .yaml file with `balsa sync --nested`";
+const NULL_TEXT: &str = "null becomes the text `null`; for no value, store an empty string or delete the key";
 
 /// Likely mistakes in a file, each with the keys that it concerns.
 pub(in crate::cli) type Warnings = BTreeMap<&'static str, Vec<String>>;
@@ -86,7 +91,7 @@ pub(in crate::cli) fn parse(text: &str, name: &Path, given: Option<FileFormat>) 
         Some(format) => format,
         None if items::is_detected(text) => FileFormat::Items,
         None => match foreign::read(text, &mut warnings) {
-            Ok(Some(items)) => return Ok(Parsed { format: FileFormat::Items, items, warnings }),
+            Ok(Some(items)) => return Ok(Parsed::new(FileFormat::Items, items, warnings)),
             Err(error) if !may_be_named_format(text, name) => return Err(error),
             _ => detect::format(text, name, &mut warnings)?,
         },
@@ -111,21 +116,32 @@ pub(in crate::cli) fn parse(text: &str, name: &Path, given: Option<FileFormat>) 
             object::read(&json)?
         }
     };
-
-    let mut seen = HashSet::new();
-    for item in items.iter().filter(|item| !seen.insert(&item.key)) {
-        warnings.entry(DUPLICATE).or_default().push(item.key.clone());
-    }
-    Ok(Parsed { format, items, warnings })
+    Ok(Parsed::new(format, items, warnings))
 }
 
 /// Returns whether a text that is no valid export of another store may have the format of its file's name. A
 /// TOML table header or a YAML list can be a JSON array too.
 fn may_be_named_format(text: &str, name: &Path) -> bool {
-    by_name(name).is_some() && text.trim_start().starts_with('[') && !foreign::mentions_flags(text)
+    by_name(name).is_some() && text.trim_start().starts_with('[') && !foreign::looks_like_consul(text)
+}
+
+/// Returns whether the text after an unquoted value is a comment that may be meant as a part of the value, as
+/// in `p@ss #1` or `#fff`. A space after the `#` marks a deliberate comment.
+fn is_doubtful_comment(after_value: &str) -> bool {
+    let comment = after_value.trim_start_matches([' ', '\t']).strip_prefix('#');
+    comment.is_some_and(|comment| !comment.trim_start_matches('#').starts_with([' ', '\t']))
 }
 
 impl Parsed {
+    /// Collects the entries of a file, with a warning for each key that occurs again.
+    fn new(format: FileFormat, items: Vec<Item>, mut warnings: Warnings) -> Parsed {
+        let mut seen = HashSet::new();
+        for item in items.iter().filter(|item| !seen.insert(&item.key)) {
+            warnings.entry(DUPLICATE).or_default().push(item.key.clone());
+        }
+        Parsed { format, items, warnings }
+    }
+
     /// Turns the top-level entries into the final keys.
     pub(in crate::cli) fn finish(mut self, flatten: bool) -> anyhow::Result<Parsed> {
         // The keys of an export are flat already.
@@ -217,27 +233,51 @@ fn check_size(format: FileFormat, bytes: usize) -> anyhow::Result<()> {
 }
 
 /// Returns the entries that programs would not read from a file as they are stored.
-pub(in crate::cli) fn losses(items: &[Item], format: FileFormat) -> Warnings {
+pub(in crate::cli) fn misreadings(items: &[Item], format: FileFormat) -> Warnings {
+    collect_warnings(items, |item| misreading(item, format))
+}
+
+/// Returns the [`misreadings`], and the other entries that an import of the file would not restore exactly.
+pub(in crate::cli) fn losses(items: &[Item], format: FileFormat, nested: bool) -> Warnings {
+    let inexact = if nested {
+        "this format does not preserve the type or exact bytes; --format items without --nested does"
+    } else {
+        "this format does not preserve the type or exact bytes; --format items does"
+    };
+    collect_warnings(items, |item| {
+        misreading(item, format).or_else(|| (!is_preserved(item, format)).then_some(inexact))
+    })
+}
+
+/// Returns the warning for a value that loses its meaning where only text fits, as in a variable.
+pub(in crate::cli) fn misreading_as_text(item: &Item) -> Option<&'static str> {
+    // A value with a content type is always a JSON string here.
+    match item.value.as_ref()?.get().trim() {
+        "null" => Some(NULL_TEXT),
+        value if value.starts_with(['[', '{']) => Some(JSON_TEXT),
+        _ => None,
+    }
+}
+
+fn misreading(item: &Item, format: FileFormat) -> Option<&'static str> {
+    match format {
+        FileFormat::Env if env::is_ambiguous(&env::text_of(item)) => Some(
+            "shells, Node and python-dotenv read this value in different ways; this spelling suits a shell",
+        ),
+        FileFormat::Env | FileFormat::Properties => misreading_as_text(item),
+        FileFormat::Yaml if Document::of(item).is_ok_and(|value| yaml_1_1::has_bare_exponent(&value)) => {
+            Some("PyYAML reads a number such as 1e-7 as a string; store it as 1.0e-7")
+        }
+        _ => None,
+    }
+}
+
+fn collect_warnings(items: &[Item], problem_of: impl Fn(&Item) -> Option<&'static str>) -> Warnings {
     let mut warnings = Warnings::new();
     for item in items {
-        let is_structured =
-            item.content_type.is_none() && value_json(item).trim_start().starts_with(['[', '{']);
-        let problem = match format {
-            FileFormat::Env if env::is_ambiguous(&env::text_of(item)) => {
-                "shells, Node and python-dotenv read this value in different ways; this spelling suits a shell"
-            }
-            FileFormat::Properties if is_structured => {
-                "a list or an object is written as JSON text, which Spring does not bind"
-            }
-            FileFormat::Yaml if Document::of(item).is_ok_and(|value| yaml_1_1::has_bare_exponent(&value)) => {
-                "PyYAML reads a number such as 1e-7 as a string; store it as 1.0e-7"
-            }
-            _ if !is_preserved(item, format) => {
-                "this format does not preserve the type or exact bytes; --format items does"
-            }
-            _ => continue,
-        };
-        warnings.entry(problem).or_default().push(item.key.clone());
+        if let Some(problem) = problem_of(item) {
+            warnings.entry(problem).or_default().push(item.key.clone());
+        }
     }
     warnings
 }

@@ -64,6 +64,12 @@ pub(in crate::cli) fn is_same(one: &Item, other: &Item) -> bool {
         == (value(other), &other.value_base64, &other.content_type)
 }
 
+/// Returns whether an item only marks a folder, as Consul does with an empty value.
+pub(in crate::cli) fn is_folder_marker(item: &Item) -> bool {
+    let names_folder = item.key.is_empty() || item.key.ends_with('/');
+    names_folder && item.json::<String>().is_ok_and(|text| text.is_empty())
+}
+
 /// Returns a value as the contents of a file: a string without its quotes, and any other value as it was
 /// stored.
 pub(in crate::cli) fn file_bytes(item: &Item) -> Vec<u8> {

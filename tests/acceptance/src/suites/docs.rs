@@ -11,8 +11,8 @@ use balsa_harness::page;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A page whose compilers and libraries take minutes to install.
-const SLOW_PAGE: &str = "docs/using/recipes-go-java.md";
+/// The pages whose compilers and libraries take minutes to install.
+const SLOW_PAGES: [&str; 2] = ["docs/using/frameworks.md", "docs/using/recipes-go-java.md"];
 /// How long the commands of one documentation page may take.
 const PAGE_TIME: Duration = Duration::from_secs(300);
 
@@ -42,7 +42,7 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     if pages.is_empty() {
         pages.push("README.md".into());
         find_pages(Path::new("docs"), &mut pages)?;
-        pages.retain(|page| !quick || page != Path::new(SLOW_PAGE));
+        pages.retain(|page| !quick || !SLOW_PAGES.iter().any(|slow| page == Path::new(slow)));
         pages.sort();
     }
 

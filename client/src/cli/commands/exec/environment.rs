@@ -5,7 +5,7 @@
 use crate::cli::args::ExecArgs;
 use crate::cli::args::prefix::DELIMITER;
 use crate::cli::error::CliError;
-use crate::cli::files::formats::{Warnings, is_shell_variable, variable_name};
+use crate::cli::files::formats::{Warnings, is_shell_variable, misreading_as_text, variable_name};
 use crate::cli::output::Output;
 use crate::cli::requests::keys;
 use balsa_wire::kv::Item;
@@ -53,6 +53,8 @@ pub(super) struct Environment {
     pub(super) warnings: Warnings,
     /// The keys that the variables come from.
     pub(super) folders: Vec<Folder>,
+    /// The variables whose text may mislead the command, each with its warning and its key.
+    misread: BTreeMap<String, (&'static str, String)>,
 }
 
 impl Environment {
@@ -70,6 +72,10 @@ impl Environment {
             }));
         }
         environment.check_values().map_err(CliError::Failed)?;
+
+        for (problem, key) in environment.misread.values() {
+            environment.warnings.entry(*problem).or_default().push(key.clone());
+        }
         Ok(Environment { folders, ..environment })
     }
 
@@ -122,6 +128,12 @@ impl Environment {
             if let Some(other) = keys_by_name.insert(name.clone(), key.clone()) {
                 let why = format!("`{other}` and `{key}` would both become {name}; rename or delete one");
                 return Err(CliError::Failed(why));
+            }
+
+            // An overridden value needs no warning.
+            self.misread.remove(&name);
+            if let Some(problem) = misreading_as_text(item) {
+                self.misread.insert(name.clone(), (problem, key));
             }
             self.variables.insert(name, OsString::from_vec(value));
         }
@@ -176,6 +188,7 @@ mod tests {
     use crate::cli::args::{Args, Command};
     use crate::cli::files::value::{json_item, string};
     use clap::Parser as _;
+    use serde_json::value::RawValue;
 
     fn folder(prefix: &str, items: &[(&str, &str)]) -> Folder {
         let item = |(key, value): &(&str, &str)| json_item((*key).to_owned(), string(value).unwrap());
@@ -202,6 +215,22 @@ mod tests {
         assert_eq!(variables["PORT"], "1");
 
         assert!(!is_usable(&[("db/host", "1"), ("db.host", "2")]));
+    }
+
+    #[test]
+    fn a_list_an_object_or_null_gets_a_warning_unless_it_is_overridden() {
+        let values = [("list", "[1]"), ("none", "null"), ("object", "{}"), ("old", "[1]"), ("port", "80")];
+        let items = values
+            .map(|(key, json)| json_item(key.to_owned(), RawValue::from_string(json.to_owned()).unwrap()));
+        let base = Folder { prefix: "a/".to_owned(), items: items.to_vec() };
+        let overlay = folder("b/", &[("old", "1,2"), ("text", "[1]")]);
+
+        let environment = environment(&[base, overlay], "").unwrap();
+        assert_eq!(environment.variables["LIST"], "[1]");
+        assert_eq!(
+            Vec::from_iter(environment.warnings.into_values().flatten()),
+            ["a/list", "a/object", "a/none"]
+        );
     }
 
     #[test]

@@ -49,7 +49,7 @@ pub(super) async fn render(
         )));
     }
 
-    items.retain(|item| !is_folder_marker(item));
+    items.retain(|item| !keys::is_folder_marker(item));
     if items.is_empty() && !allow_empty {
         return Ok(None);
     }
@@ -75,14 +75,8 @@ pub(super) async fn render(
     let format = format.or(by_name).unwrap_or(FileFormat::Json);
     let text =
         formats::write(&items, format, *nested).map_err(|error| CliError::Failed(format!("{error:#}")))?;
-    let warnings = formats::losses(&items, format);
+    let warnings = formats::misreadings(&items, format);
     Ok(Some(Rendered { contents: Contents::File(text.into_bytes()), warnings }))
-}
-
-/// Returns whether an item only marks a folder, as Consul does with an empty value.
-fn is_folder_marker(item: &Item) -> bool {
-    let names_folder = item.key.is_empty() || item.key.ends_with('/');
-    names_folder && item.json::<String>().is_ok_and(|text| text.is_empty())
 }
 
 /// Returns a string without its quotes, and any other value as it was stored.

@@ -3,23 +3,36 @@
 //! The output is safe to source in a POSIX shell. The input may have comments, `export` and quotes; variables
 //! are not expanded. Syntax that shells, dotenv libraries and Docker read in different ways is rejected.
 
-use super::{UNEXPANDED, Warnings, value_json};
+use super::{CUT_AT_COMMENT, Warnings, is_doubtful_comment, value_json};
 use crate::cli::files::value::{json_item, string};
-use anyhow::{anyhow, ensure};
+use anyhow::{anyhow, bail};
 use balsa_wire::kv::Item;
 
 const LINE_ENDS: [char; 2] = ['\n', '\r'];
 /// The characters that a shell needs escaped in double quotes.
 const ESCAPED: [char; 4] = ['"', '\\', '$', '`'];
-const DIFFERS_IN_NODE: &str = "Node reads this value in another way; put it in single quotes";
+
+// `envsubst` is no remedy: it empties the variables that the file itself sets, and ignores single quotes.
+const UNEXPANDED: &str = "variables such as ${NAME} are stored unexpanded; replace them with their values, \
+                          or use single quotes if the $ is literal";
+const HASH: &str = "stored whole, but Node ends this value at the #; put it in single quotes, or in double \
+                    quotes if it has an apostrophe";
+const BACKTICKS: &str = "stored with its backticks, which Node reads as quotes; replace them with single \
+                         quotes, or put single quotes around them to keep them";
+const ESCAPE: &str = "dotenv libraries disagree about \\t and \\r, which are stored as a tab and as typed; \
+                      write the character itself, or use single quotes to keep the backslash";
 
 pub(super) fn write(items: &[Item]) -> anyhow::Result<String> {
     let line = |item: &Item| {
-        ensure!(
-            is_shell_variable(&item.key),
-            "`{}` cannot be the name of a variable; --nested writes db/host as DB_HOST, and --format json takes any name",
-            item.key.escape_debug()
-        );
+        if !is_shell_variable(&item.key) {
+            let advice = if is_shell_variable(&variable_name(&item.key)) {
+                "--nested writes db/host as DB_HOST"
+            } else {
+                "rename or delete the key"
+            };
+            let name = item.key.escape_debug();
+            bail!("`{name}` cannot be the name of a variable; {advice}, or use --format json for any name");
+        }
         Ok(format!("{}={}\n", item.key, quoted(&text_of(item))))
     };
     items.iter().map(line).collect()
@@ -50,8 +63,8 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<It
         if value.contains('$') && has_variable(source) {
             warnings.entry(UNEXPANDED).or_default().push(item.key.clone());
         }
-        if differs_in_node(source, &value) {
-            warnings.entry(DIFFERS_IN_NODE).or_default().push(item.key.clone());
+        if let Some(problem) = ambiguity(source, &value) {
+            warnings.entry(problem).or_default().push(item.key.clone());
         }
 
         items.push(item);
@@ -69,13 +82,19 @@ fn has_variable(assignment: &str) -> bool {
     !without_escapes.starts_with('\'') && without_escapes.split('$').skip(1).any(starts_expansion)
 }
 
-/// Returns whether Node would read another value than `value` from an assignment.
-fn differs_in_node(assignment: &str, value: &str) -> bool {
+/// Returns the warning for an assignment whose author may have meant another value than `value`.
+fn ambiguity(assignment: &str, value: &str) -> Option<&'static str> {
     let written = assignment.split_once('=').unwrap_or_default().1.trim_start();
     match written.chars().next() {
-        Some('\'') => false,
-        Some('"') => value.contains('\t') && !written.contains('\t'),
-        first => first == Some('`') || value.contains('#'),
+        Some('\'') => None,
+        Some('"') => {
+            let has_escaped_tab = value.contains('\t') && !written.contains('\t');
+            let has_escaped_return = value.contains(r"\r") && written.replace(r"\\", "").contains(r"\r");
+            (has_escaped_tab || has_escaped_return).then_some(ESCAPE)
+        }
+        Some('`') => Some(BACKTICKS),
+        _ if written.strip_prefix(value).is_some_and(is_doubtful_comment) => Some(CUT_AT_COMMENT),
+        _ => value.contains('#').then_some(HASH),
     }
 }
 
@@ -170,7 +189,7 @@ fn bare(value: &str) -> Result<&str, &'static str> {
         Err("ends with a backslash, which continues the line in some formats; put the value in single quotes")
     } else if value.split('\\').skip(1).any(is_escape) {
         Err(
-            "has an escape of a shell or of Java properties; put the value in single quotes, or use --format properties",
+            "has an escape of a shell or of Java properties; write the value in quotes and without escapes, or use --format properties",
         )
     } else {
         Ok(value)

@@ -6,12 +6,20 @@ use crate::cli::files::value::{json_item, string};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use balsa_wire::base64;
 use balsa_wire::kv::Item;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
 /// Stands for a lease or session of another store, whose ID means nothing here.
 const FOREIGN_LEASE: u64 = u64::MAX;
+
+const UNENCODED_ADVICE: &str = "if the file's values are not encoded, convert it with `jq from_entries`";
+const FLAGS: &str = "imported without Consul's flags, which Balsa cannot store";
+const NO_VALUE: &str = "stored empty, because the entry has no field `value`";
+const NOT_TEXT: &str = "decoded from base64 to bytes that are not text; if the file has the value itself, \
+                        encode it with `printf %s VALUE | base64`";
+const LINE_BREAK: &str = "ends with a line break, as after `echo VALUE | base64`; to omit it, encode the \
+                          value with `printf %s VALUE | base64`";
 
 type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
@@ -20,9 +28,11 @@ type Fields<'a> = BTreeMap<String, &'a RawValue>;
 struct ConsulEntry {
     #[serde(alias = "Key")]
     key: String,
+    /// Consul always writes this field, but people often omit it.
     #[serde(alias = "Flags")]
-    flags: u64,
-    #[serde(alias = "Value")]
+    flags: Option<u64>,
+    /// The value in base64, or `None` if the field is missing. The HTTP API writes null for an empty value.
+    #[serde(alias = "Value", default, deserialize_with = "null_as_empty")]
     value: Option<String>,
     #[serde(alias = "Session")]
     session: Option<String>,
@@ -58,12 +68,13 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Option
     }
 
     let is_array = serde_json::from_str::<Vec<&RawValue>>(text).is_ok();
-    if is_array { consul(text, warnings).map(Some) } else { Ok(None) }
+    if is_array || looks_like_consul(text) { consul(text, warnings).map(Some) } else { Ok(None) }
 }
 
-/// Returns whether a text has the field that every entry of a Consul export has.
-pub(super) fn mentions_flags(text: &str) -> bool {
-    text.contains("\"flags\"") || text.contains("\"Flags\"")
+/// Returns whether a text is meant as an array of objects with keys, even if it has a syntax error.
+pub(super) fn looks_like_consul(text: &str) -> bool {
+    let elements = text.trim_start().strip_prefix('[').unwrap_or_default();
+    elements.trim_start().starts_with('{') && (text.contains("\"key\"") || text.contains("\"Key\""))
 }
 
 /// Fails if a JSON object is another program's wrapper around keys and values.
@@ -77,24 +88,59 @@ pub(super) fn reject_envelope(object: &str, format: &str) -> anyhow::Result<()> 
 }
 
 fn consul(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<Item>> {
-    let entries: Vec<ConsulEntry> =
-        serde_json::from_str(text).context("this JSON array is not the output of `consul kv export`")?;
+    let entries: Vec<ConsulEntry> = serde_json::from_str(text).map_err(|error| {
+        let has_other_types = error.is_data() && looks_like_consul(text);
+        let advice = if has_other_types { format!("; {UNENCODED_ADVICE}") } else { String::new() };
+        anyhow!("this JSON array is not the output of `consul kv export`: {error}{advice}")
+    })?;
+    entries.into_iter().map(|entry| consul_item(entry, warnings)).collect()
+}
 
-    let load = |ConsulEntry { key, flags, value, session }| {
-        if flags != 0 {
-            warnings
-                .entry("imported without Consul's flags, which Balsa cannot store")
-                .or_default()
-                .push(key.clone());
-        }
+/// Decodes an entry as `consul kv import` does, and warns about the mistakes of files that are written by
+/// hand.
+fn consul_item(entry: ConsulEntry, warnings: &mut Warnings) -> anyhow::Result<Item> {
+    let ConsulEntry { key, flags, value, session } = entry;
+    let lacks_value = value.is_none() && !key.ends_with('/');
 
-        let mut item = bytes_item(key, value).map_err(|error| anyhow!("in this Consul export, {error:#}"))?;
-        let content_type = if item.value.is_some() { PLAIN_TEXT } else { "application/octet-stream" };
-        item.content_type = Some(content_type.to_owned());
-        item.lease = session.filter(|session| !session.is_empty()).map(|_| FOREIGN_LEASE);
-        Ok(item)
-    };
-    entries.into_iter().map(load).collect()
+    // The `base64` command wraps its output, and Consul skips those line breaks.
+    let encoded = value.map(|value| value.replace(['\r', '\n'], ""));
+    let mut item = bytes_item(key, encoded)
+        .map_err(|error| anyhow!("in this Consul export, {error:#}; {UNENCODED_ADVICE}"))?;
+
+    // Words such as `true` and `8080` are valid base64, but do not decode to text.
+    let is_binary = |c: char| c.is_control() && !c.is_ascii_whitespace();
+    let text = item.json::<String>().ok().filter(|text| item.value.is_some() && !text.contains(is_binary));
+
+    // Other programs write lists of keys and values too, so an entry without flags must leave no doubt.
+    if flags.is_none() {
+        let key = &item.key;
+        ensure!(!lacks_value, "this JSON array is not a Consul export: `{key}` has no field `value`");
+        ensure!(
+            text.is_some(),
+            "in this JSON array, the value of `{key}` is not text in base64; {UNENCODED_ADVICE}. For a binary \
+             value of Consul, add \"flags\": 0"
+        );
+    }
+
+    let is_echoed = text.as_ref().is_some_and(|text| text.ends_with('\n') && text.lines().count() == 1);
+    let problems = [
+        (flags.is_some_and(|flags| flags != 0), FLAGS),
+        (lacks_value, NO_VALUE),
+        (text.is_none(), NOT_TEXT),
+        (is_echoed, LINE_BREAK),
+    ];
+    for (_, problem) in problems.into_iter().filter(|(applies, _)| *applies) {
+        warnings.entry(problem).or_default().push(item.key.clone());
+    }
+
+    let content_type = if item.value.is_some() { PLAIN_TEXT } else { "application/octet-stream" };
+    item.content_type = Some(content_type.to_owned());
+    item.lease = session.filter(|session| !session.is_empty()).map(|_| FOREIGN_LEASE);
+    Ok(item)
+}
+
+fn null_as_empty<'de, D: Deserializer<'de>>(field: D) -> Result<Option<String>, D::Error> {
+    Option::<String>::deserialize(field).map(|value| Some(value.unwrap_or_default()))
 }
 
 fn etcd(text: &str) -> anyhow::Result<Vec<Item>> {

@@ -26,6 +26,7 @@ fn files_are_read_as_people_save_them() {
             r#"[{"key":"db/host","flags":0,"value":"ZGI="},{"key":"db/","flags":0,"value":""}]"#,
             r#"db/host="db" db/="""#,
         ),
+        (r#"[{"key":"a","value":"YWJj\nZA=="},{"key":"db/"}]"#, r#"a="abcd" db/="""#),
         (r#"[{"Key":"a","Flags":0,"Value":null,"LockIndex":0}]"#, r#"a="""#),
         (
             r#"{"header":{"cluster_id":1,"revision":2},"kvs":[{"key":"YQ==","value":"/w=="}],"count":1}"#,
@@ -65,7 +66,11 @@ fn a_file_that_would_be_misread_is_rejected_with_the_reason() {
         ("-", r#"{"key":"a","revision":1,"create_revision":1,"version":1}"#, "no value"),
         ("-", r#"{"key":"a","value":1,"content_type":"a/b","revision":1}"#, "must be a string"),
         ("-", r#"{"key":"a","key_base64":"/w==","value":1,"revision":1}"#, "key_base64"),
-        ("-", r#"[{"key":"a","value":"YQ=="}]"#, "JSON array"),
+        ("a.json", r#"[{"key":"a","value":"true"}]"#, "jq from_entries"),
+        ("a.json", r#"[{"key":"a","value":"a b"}]"#, "jq from_entries"),
+        ("a.json", r#"[{"key":"a","flags":0,"value":80}]"#, "jq from_entries"),
+        ("a.json", r#"[{"key":"a","label":"YQ=="}]"#, "no field `value`"),
+        ("a.json", r#"[{"key":"a","flags":0,"value":"YQ=="},]"#, "trailing comma"),
         ("-", r#"[{"key":"a","flags":0,"value":"?"}]"#, "base64"),
         (
             "-",
@@ -138,12 +143,72 @@ fn a_warning_names_each_entry_that_changes_its_meaning() {
         ("a.yaml", "a: 0X1F\nb: 1_0e3\nc: 0x1F\nd: 1.2.3\ne: .git", &["a", "b"]),
         ("a.yaml", "day: 2026-01-02\nid: 2026-01-02-a", &["day"]),
         ("a.yaml", "a: {k8s.io/class: x}\nb: [{c/d: 1}]", &["a/k8s.io/class"]),
+        (
+            "a.yaml",
+            "a: é #1\nb: #fff\nc: 'x' #1\nd: x # note\ne: #note\n  f: x\n#note\ng:\n- x #1",
+            &["a", "b", "g[0]"],
+        ),
         ("a.toml", "[a]\n'b/c' = 1\nday = 2026-01-02", &["a/day", "a/b/c"]),
         ("a.properties", "a=1\n#---\nb=2\n# ---\nc/d=1", &["b", "c/d", "c/d"]),
     ] {
         let warnings = read(text.as_bytes(), Path::new(name), None, true).unwrap().warnings;
         assert_eq!(warnings.into_values().flatten().collect::<Vec<_>>(), expected, "{text}");
     }
+}
+
+/// Returns the warnings about a file, joined into one text.
+fn problems(name: &str, text: &str) -> String {
+    let warnings = read(text.as_bytes(), Path::new(name), None, false).unwrap().warnings;
+    Vec::from_iter(warnings.into_keys()).join("\n")
+}
+
+#[test]
+fn following_a_warning_about_an_env_file_gives_the_intended_value() {
+    for (written, advice, corrected, intended) in [
+        ("p@ss #1", "whole value in quotes", "'p@ss #1'", "p@ss #1"),
+        ("a#b #", "whole value in quotes", "'a#b #'", "a#b #"),
+        (" #fff", "whole value in quotes", "'#fff'", "#fff"),
+        ("80 #web", "space after the #", "80 # web", "80"),
+        ("80 ##web", "space after the #", "80 ## web", "80"),
+        ("it's#1", "double quotes if it has an apostrophe", "\"it's#1\"", "it's#1"),
+        ("`a b`", "replace them with single quotes", "'a b'", "a b"),
+        (r#""a\tb""#, "the character itself", "\"a\tb\"", "a\tb"),
+        (r#""C:\run""#, "single quotes to keep the backslash", r"'C:\run'", r"C:\run"),
+        ("\"${NAME}\"", "replace them with their values", "\"Shop\"", "Shop"),
+        ("pa$word", "single quotes if the $ is literal", "'pa$word'", "pa$word"),
+    ] {
+        assert!(problems(".env", &format!("A={written}\nB=1")).contains(advice), "{written}");
+
+        let text = format!("A={corrected}");
+        assert_eq!(problems(".env", &text), "", "{corrected}");
+        assert_eq!(values(".env", &text).unwrap(), format!("A={}", json(&intended)));
+    }
+}
+
+#[test]
+fn the_mistakes_in_a_handwritten_consul_export_get_a_warning() {
+    for (entries, expected) in [
+        (r#"{"key":"a","flags":0,"value":"true"}"#, "not text"),
+        (r#"{"key":"a","flags":0,"value":"WARN"}"#, "not text"),
+        (r#"{"key":"a","flags":0,"vaule":"YQ=="}"#, "no field `value`"),
+        (r#"{"key":"a","value":"YQo="}"#, "line break"),
+        (r#"{"key":"a","value":"YQ=="},{"key":"a","value":"Yg=="}"#, DUPLICATE),
+    ] {
+        assert!(problems("a.json", &format!("[{entries}]")).contains(expected), "{entries}");
+    }
+
+    let clean = r#"[{"key":"a/"},{"key":"b","flags":0,"value":null},{"key":"c","value":"YQpiCg=="}]"#;
+    assert_eq!(problems("a.json", clean), "");
+}
+
+#[test]
+fn formats_without_types_warn_about_lists_and_null_but_not_about_numbers() {
+    let items = object::read(r#"{"list":[1],"none":null,"port":80,"text":"[1]"}"#).unwrap();
+    for format in [FileFormat::Env, FileFormat::Properties] {
+        assert_eq!(Vec::from_iter(misreadings(&items, format).into_values().flatten()), ["list", "none"]);
+        assert!(losses(&items, format, false).into_values().flatten().any(|key| key == "port"));
+    }
+    assert!(misreadings(&items, FileFormat::Yaml).is_empty());
 }
 
 #[test]

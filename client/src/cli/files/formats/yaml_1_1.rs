@@ -1,8 +1,8 @@
 //! Finding the scalars that YAML 1.1 reads in another way than YAML 1.2. Helm, Spring, Ansible and PyYAML use
-//! 1.1.
+//! 1.1. The same pass finds the values that a comment may have cut short.
 
 use super::document::Document;
-use super::{PATH_BYTES_MAX, Warnings, child_path, yaml};
+use super::{CUT_AT_COMMENT, PATH_BYTES_MAX, Warnings, child_path, is_doubtful_comment, yaml};
 use serde_json::Value;
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
@@ -19,10 +19,11 @@ enum Level {
     List(usize),
 }
 
-/// Adds a warning for each unquoted scalar of a valid document that becomes a string only in YAML 1.2.
+/// Adds a warning for each unquoted scalar of a valid document that becomes a string only in YAML 1.2, or
+/// that ends at a doubtful comment.
 pub(super) fn warn_about_scalars(text: &str, warnings: &mut Warnings) {
     let mut open: Vec<Level> = Vec::new();
-    for (event, _) in Parser::new_from_str(text).map_while(Result::ok) {
+    for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
         match event {
             Event::MappingStart(..) => open.push(Level::Mapping(None)),
             Event::SequenceStart(..) => open.push(Level::List(0)),
@@ -42,6 +43,12 @@ pub(super) fn warn_about_scalars(text: &str, warnings: &mut Warnings) {
                     && let Some(problem) = problem(&scalar)
                 {
                     warnings.entry(problem).or_default().push(path(&open, &scalar));
+                }
+
+                // A missing value, as in `color: #fff`, has the position of its colon.
+                let rest = span.end.byte_offset().and_then(|end| text.get(end..)).unwrap_or_default();
+                if is_plain && !is_name && is_doubtful_comment(rest.strip_prefix(':').unwrap_or(rest)) {
+                    warnings.entry(CUT_AT_COMMENT).or_default().push(path(&open, &scalar));
                 }
                 advance(&mut open, &scalar);
             }
