@@ -15,11 +15,11 @@ import {
 } from './items.js';
 import { Candidate } from './leader.js';
 import { Lease, Registration, leaseId } from './leases.js';
-import { Lock } from './locks.js';
+import { type Holder, Lock } from './locks.js';
 import { Mirror, type MirrorOptions } from './mirror.js';
 import { checkOptions, isSet } from './options.js';
 import { Queues } from './queue.js';
-import { type Range, asRange, readRange } from './ranges.js';
+import { type Keys, type Range, asRange, countKeys, readKeys, readRange } from './ranges.js';
 import type { Resource } from './resource.js';
 import type { Retries } from './retries.js';
 import { type ConnectOptions, Settings } from './settings.js';
@@ -37,6 +37,8 @@ const TTL_MS = 10_000;
 const CONFLICT_PAUSE_MAX_MS = 100;
 /** A slow `change` or a long wait for its turn can use up an update's timeout, although the key is hardly contended. */
 const UPDATE_ATTEMPTS_MIN = 20;
+const COUNT_OPTIONS = ['prefix', 'start', 'end', 'revision', 'stale', 'signal'] as const;
+const RANGE_OPTIONS = [...COUNT_OPTIONS, 'limit', 'cursor', 'descending'] as const;
 
 export interface CallOptions {
   /** Cancels the call, or closes what it has opened. A write that may already have been sent then throws `OutcomeUnknown`. */
@@ -67,13 +69,37 @@ export interface PutOptions extends WriteOptions {
   contentType?: string | undefined;
 }
 
-export interface RangeOptions extends CallOptions {
+export interface ReadOptions extends CallOptions {
+  /** Reads the state as it was at this revision. */
+  revision?: number;
+  /** Reads one node's state. That works without a quorum, but can miss writes, even those of this client. */
+  stale?: boolean | undefined;
+}
+
+export interface CountOptions extends ReadOptions {
   prefix?: string;
   start?: string;
   /** The first key after the range. */
   end?: string;
+}
+
+export interface RangeOptions extends CountOptions {
   limit?: number;
-  revision?: number;
+  /** The `cursor` of the previous result, to get the next entries. Repeat the other options. */
+  cursor?: string | undefined;
+  descending?: boolean | undefined;
+}
+
+export interface KeysOptions extends RangeOptions {
+  /** Lists one level like a directory: deeper keys appear once as their folder, such as `shop/eu/`. */
+  delimiter?: string | undefined;
+}
+
+export interface WatchOptions extends CallOptions {
+  /** Starts with the first change after this revision. */
+  after?: number;
+  /** Adds to each change the item that it replaced or deleted. */
+  previous?: boolean | undefined;
 }
 
 export interface LeaseOptions extends CallOptions {
@@ -125,28 +151,40 @@ export class Client implements AsyncDisposable {
   }
 
   /** Returns a key's value, or `undefined` if the key does not exist. */
-  async get<T = unknown>(key: string, options: CallOptions = {}): Promise<T | undefined> {
+  async get<T = unknown>(key: string, options: ReadOptions = {}): Promise<T | undefined> {
     return (await this.item<T>(key, options))?.value;
   }
 
   /** Returns a key's value with its revision, now or as it was at `revision`. */
-  async item<T = unknown>(key: string, options: CallOptions & { revision?: number } = {}): Promise<Item<T> | undefined> {
-    checkOptions('get or item', 'read', options, ['revision', 'signal']);
+  async item<T = unknown>(key: string, options: ReadOptions = {}): Promise<Item<T> | undefined> {
+    checkOptions('get or item', 'read', options, ['revision', 'stale', 'signal']);
     const reply = await this.#read(key, options);
     return reply && parseItem(reply.data as WireItem);
   }
 
+  /** Returns an estimate of the time until a key expires, or `undefined` if the key does not exist or does not expire. */
+  async ttlMs(key: string, options: CallOptions = {}): Promise<number | undefined> {
+    checkOptions('ttlMs', 'read', options, ['signal']);
+    const reply = await this.#read(key, { signal: options.signal });
+    return (reply?.data as WireItem | undefined)?.ttl_ms;
+  }
+
   /** Returns the items with a prefix or in a range, in key order and at one revision. */
   async range<T = unknown>(keys: string | RangeOptions, options: RangeOptions = {}): Promise<Range<T>> {
-    if (keys == null) throw new TypeError('give a prefix or a range');
-    const bounds: RangeOptions = typeof keys === 'string' ? { prefix: keys } : keys;
-    checkOptions('range', 'read', { ...options, ...bounds }, ['prefix', 'start', 'end', 'revision', 'limit', 'signal']);
+    const { query, signal, limit } = rangeRequest('range', keys, options, RANGE_OPTIONS);
+    const found = await readRange<T>(this.#transport, { query, signal }, limit);
+    return asRange(found.items, found);
+  }
 
-    // Spreading `bounds` would lose its inherited properties, such as the getters of a class.
-    const option = <Name extends keyof RangeOptions>(name: Name) => (name in bounds ? bounds[name] : options?.[name]);
-    const query = { prefix: option('prefix'), start: option('start'), end: option('end'), revision: option('revision') };
-    const found = await readRange<T>(this.#transport, { query, signal: option('signal') }, option('limit'));
-    return asRange(found.items, found.revision);
+  /** Returns the keys of a `range`, without transferring their values. */
+  async keys(keys: string | KeysOptions, options: KeysOptions = {}): Promise<Keys> {
+    const { query, signal, limit } = rangeRequest('keys', keys, options, [...RANGE_OPTIONS, 'delimiter']);
+    return readKeys(this.#transport, { query, signal }, limit);
+  }
+
+  /** Returns the number of keys in a `range`, without transferring them. */
+  async count(keys: string | CountOptions, options: CountOptions = {}): Promise<number> {
+    return countKeys(this.#transport, rangeRequest('count', keys, options, COUNT_OPTIONS));
   }
 
   /** Sets a key, and returns the revision. A `Uint8Array` is stored as it is, and anything else as JSON. */
@@ -177,14 +215,25 @@ export class Client implements AsyncDisposable {
   /** Deletes the keys with a prefix, 1,000 in each revision, and returns their number. The timeout applies to each batch. */
   async deletePrefix(prefix: string, options: CallOptions = {}): Promise<number> {
     checkOptions('deletePrefix', 'deleteRange', options, ['signal']);
-    const { signal } = options;
     if (!prefix) throw new TypeError('the prefix is empty');
+    return this.#deleteBatches({ prefix }, options.signal);
+  }
 
+  /** Deletes the keys from `start` up to but not including `end`, like `deletePrefix`. */
+  async deleteRange(start: string, end: string, options: CallOptions = {}): Promise<number> {
+    checkOptions('deleteRange', 'strict', options, ['signal']);
+    // An object in place of `end` would become "[object Object]", which is a valid bound.
+    if (typeof start !== 'string' || typeof end !== 'string') throw new TypeError('the start and the end must be strings');
+    if (!start || !end) throw new TypeError('the start or the end of the range is empty');
+    return this.#deleteBatches({ start, end }, options.signal);
+  }
+
+  async #deleteBatches(bounds: Call['query'], signal: AbortSignal | undefined): Promise<number> {
     let deleted = 0;
     let cursor: string | undefined;
     try {
       do {
-        const batch = await this.#deleteBatch(prefix, cursor, signal);
+        const batch = await this.#deleteBatch(bounds, cursor, signal);
         deleted += batch.deleted;
         cursor = batch.cursor;
       } while (cursor);
@@ -196,14 +245,14 @@ export class Client implements AsyncDisposable {
     }
   }
 
-  async #deleteBatch(prefix: string, cursor: string | undefined, signal: AbortSignal | undefined): Promise<DeletedBatch> {
+  async #deleteBatch(bounds: Call['query'], cursor: string | undefined, signal: AbortSignal | undefined): Promise<DeletedBatch> {
     const call: Call = { kind: 'write', method: 'DELETE', path: '/v1/kv', signal };
     try {
-      return await this.#transport.json<DeletedBatch>({ ...call, query: { prefix, one_batch: 'true', cursor } });
+      return await this.#transport.json<DeletedBatch>({ ...call, query: { ...bounds, one_batch: 'true', cursor } });
     } catch (error) {
       if (!(error instanceof NotApplied) || error.code !== 'unknown_parameter') throw error;
-      // A node before 0.6 can only delete the whole prefix in one request.
-      return this.#transport.json<DeletedBatch>({ ...call, query: { prefix } });
+      // A node before 0.6 can only delete the whole range in one request.
+      return this.#transport.json<DeletedBatch>({ ...call, query: bounds });
     }
   }
 
@@ -269,13 +318,12 @@ export class Client implements AsyncDisposable {
   }
 
   /** Watches the keys with a prefix, or one key, from now on or after a revision. */
-  async watch<T = unknown>(keys: string | { key: string }, options: CallOptions & { after?: number } = {}): Promise<Watch<T>> {
-    checkOptions('watch', 'read', options, ['after', 'signal']);
+  async watch<T = unknown>(keys: string | { key: string }, options: WatchOptions = {}): Promise<Watch<T>> {
+    checkOptions('watch', 'read', options, ['after', 'previous', 'signal']);
     if (typeof keys !== 'string') checkOptions('the first argument of watch', 'read', keys, ['key']);
-    return this.#open(
-      new Watch<T>(this.#transport, typeof keys === 'string' ? { prefix: keys } : { key: keys.key }, options.after),
-      options.signal,
-    );
+    const watched = typeof keys === 'string' ? { prefix: keys } : { key: keys.key };
+    const query = { ...watched, prev: options.previous ? 'true' : undefined };
+    return this.#open(new Watch<T>(this.#transport, query, options.after), options.signal);
   }
 
   /** Reads the keys with a prefix, and keeps them current in the background. */
@@ -303,6 +351,14 @@ export class Client implements AsyncDisposable {
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
     checkOptions('lock', 'hold', options, ['ttlMs', 'waitMs', 'signal']);
     return this.#open(new Lock(this.#transport, name, options.ttlMs ?? TTL_MS, options.waitMs), options.signal);
+  }
+
+  /** Returns the holder of a lock or the leader of an election, or `undefined` if there is none. */
+  async holder(name: string, options: CallOptions = {}): Promise<Holder | undefined> {
+    checkOptions('holder', 'read', options, ['signal']);
+    const call: Call = { kind: 'read', method: 'GET', path: pathOf('locks', name), signal: options.signal };
+    const { holder } = await this.#transport.json<{ holder: Holder | null }>(call);
+    return holder ? { token: holder.token, owner: holder.owner } : undefined;
   }
 
   /** Waits to become the leader, like `lock`. While this candidate leads, the key `name` has its value. */
@@ -360,9 +416,10 @@ export class Client implements AsyncDisposable {
     return resource;
   }
 
-  async #read(key: string, { revision, signal }: CallOptions & { revision?: number }): Promise<Reply | undefined> {
+  async #read(key: string, { revision, stale, signal }: ReadOptions): Promise<Reply | undefined> {
+    const query = { revision, consistency: stale ? 'stale' : undefined };
     try {
-      return await this.#transport.send({ kind: 'read', method: 'GET', path: pathOf('kv', key), query: { revision }, signal });
+      return await this.#transport.send({ kind: 'read', method: 'GET', path: pathOf('kv', key), query, signal });
     } catch (error) {
       if (hasCode(error, 'key_not_found')) return undefined;
       throw error;
@@ -413,6 +470,34 @@ export class Client implements AsyncDisposable {
     if (fence && (ifRevision ?? current) === current) throw fence.markLost();
     throw new Conflict(`the key "${key}" has the revision ${current}`, 'precondition_failed');
   }
+}
+
+/** Checks and merges the two arguments of a range read. Only the `known` options take effect. */
+function rangeRequest(
+  call: string,
+  keys: string | KeysOptions,
+  options: KeysOptions,
+  known: readonly (keyof KeysOptions)[],
+): Pick<Call, 'query' | 'signal'> & { limit: number | undefined } {
+  if (keys == null) throw new TypeError('give a prefix or a range');
+  const bounds: KeysOptions = typeof keys === 'string' ? { prefix: keys } : keys;
+  checkOptions(call, 'read', { ...options, ...bounds }, [...known]);
+
+  // Spreading `bounds` would lose its inherited properties, such as the getters of a class.
+  const option = <Name extends keyof KeysOptions>(name: Name) =>
+    known.includes(name) ? (name in bounds ? bounds[name] : options?.[name]) : undefined;
+  const query = {
+    prefix: option('prefix'),
+    start: option('start'),
+    end: option('end'),
+    revision: option('revision'),
+    // `URLSearchParams.get` returns null for the first page.
+    cursor: option('cursor') ?? undefined,
+    delimiter: option('delimiter'),
+    order: option('descending') ? 'desc' : undefined,
+    consistency: option('stale') ? 'stale' : undefined,
+  };
+  return { query, signal: option('signal'), limit: option('limit') };
 }
 
 function precondition({ ifRevision }: WriteOptions): Record<string, string> {

@@ -6,12 +6,16 @@
 export { Client, connect } from './client.js';
 export type {
   CallOptions,
+  CountOptions,
   FenceOptions,
   IncrementOptions,
+  KeysOptions,
   LeaseOptions,
   LockOptions,
   PutOptions,
   RangeOptions,
+  ReadOptions,
+  WatchOptions,
   WriteOptions,
 } from './client.js';
 export {
@@ -30,9 +34,9 @@ export {
 } from './errors.js';
 export type { Item } from './items.js';
 export type { Lease, Registration } from './leases.js';
-export type { Lock } from './locks.js';
+export type { Holder, Lock } from './locks.js';
 export type { Mirror, MirrorOptions } from './mirror.js';
-export type { Range } from './ranges.js';
+export type { Keys, Range } from './ranges.js';
 export type { Snapshot } from './snapshot.js';
 export type { ConnectOptions } from './settings.js';
 export { Txn } from './txn.js';

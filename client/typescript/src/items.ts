@@ -30,6 +30,7 @@ export interface WireItem {
   create_revision: number;
   version: number;
   lease?: number;
+  ttl_ms?: number;
 }
 
 /** Returns an item's key. etcd clients can write keys that are not UTF-8, whose bytes above 127 become lone surrogates. */

@@ -11,6 +11,12 @@ const WAIT_MAX_MS = 365 * 86_400_000;
 /** The time after the end of a wait in which the node's response can still arrive. */
 const GRACE_MS = 1_000;
 
+/** The holder of a lock, with its fencing token. The libraries set `owner` to their host name and process ID. */
+export interface Holder {
+  token: number;
+  owner?: string | undefined;
+}
+
 /**
  * A held lock. Its `signal` is aborted before the next holder can start, unless this process is paused or the lock is forced open.
  * Pass the lock as `fence` to make a write safe in those cases too.

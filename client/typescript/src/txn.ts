@@ -50,10 +50,10 @@ export class Txn {
     return this.#add('if', raw ? { key, value_base64: raw.bytes.toString('base64') } : { key, value: checkValue(value) });
   }
 
-  /** Requires that the lock is still held. */
-  ifLock(lock: Lock): this {
+  /** Requires that the lock is still held. For a lock of another process, give its name and its fencing token. */
+  ifLock(lock: Pick<Lock, 'name' | 'token'>): this {
     if (typeof lock?.name !== 'string' || typeof lock.token !== 'number')
-      throw new TypeError('a fence must be the awaited result of `lock` or `elect`');
+      throw new TypeError('a fence must be the awaited result of `lock` or `elect`, with a `name` and a numeric `token`');
     return this.#add('if', { lock: lock.name, token: lock.token });
   }
 

@@ -20,9 +20,11 @@ export interface Change<T = unknown> {
   key: string;
   revision: number;
   item?: Item<T>;
+  /** The item before the change, if the key existed and the watch was opened with `previous`. */
+  previous?: Item<T>;
 }
 
-export type Keys = { prefix: string } | { key: string };
+type Query = ({ prefix: string } | { key: string }) & { prev?: string | undefined };
 
 interface Connection<T> {
   response: IncomingMessage;
@@ -43,7 +45,7 @@ export class Stream<T> {
 
   constructor(
     readonly transport: Transport,
-    readonly keys: Keys,
+    readonly query: Query,
     readonly signal: AbortSignal,
     public revision?: number,
     public cluster: string | null = null,
@@ -72,7 +74,7 @@ export class Stream<T> {
   async #connect(): Promise<Connection<T>> {
     await sleep(this.#connectedAt + RECONNECT_PAUSE_MS - performance.now(), this.signal);
     this.#connectedAt = performance.now();
-    const query = { ...this.keys, from: this.revision === undefined ? undefined : this.revision + 1 };
+    const query = { ...this.query, from: this.revision === undefined ? undefined : this.revision + 1 };
     const { response, cluster } = await this.transport.send({
       kind: 'stream',
       method: 'GET',
@@ -117,11 +119,14 @@ export class Stream<T> {
   }
 
   #receive(connection: Connection<T>, kind: string | undefined, text: string): void {
-    const data = JSON.parse(text) as WireItem,
-      { revision } = data;
-    if (kind === 'put') connection.partial.push({ key: keyOf(data), revision, item: parseItem(data) });
-    if (kind === 'delete') connection.partial.push({ key: keyOf(data), revision });
     if (kind === 'progress') this.heartbeats++;
+    if (kind !== 'put' && kind !== 'delete') return;
+
+    const data = JSON.parse(text) as WireItem & { prev?: WireItem | null };
+    const change: Change<T> = { key: keyOf(data), revision: data.revision };
+    if (kind === 'put') change.item = parseItem(data);
+    if (data.prev) change.previous = parseItem(data.prev);
+    connection.partial.push(change);
   }
 }
 
@@ -135,9 +140,9 @@ export class Watch<T = unknown> extends Resource implements AsyncIterable<Change
   #ready: Change<T>[] = [];
 
   /** @internal */
-  constructor(transport: Transport, keys: Keys, after: number | undefined) {
+  constructor(transport: Transport, query: Query, after: number | undefined) {
     super();
-    this.#stream = new Stream(transport, keys, this.closing, after);
+    this.#stream = new Stream(transport, query, this.closing, after);
   }
 
   /** @internal Connects, and waits for the first event, which fixes the revision at which the watch starts. */

@@ -22,9 +22,9 @@ from ._errors import (
 )
 from ._items import Item
 from ._leases import Lease, Registration
-from ._locks import Lock
+from ._locks import Holder, Lock
 from ._mirror import Mirror
-from ._ranges import Range
+from ._ranges import Keys, Range
 from ._snapshot import Snapshot
 from ._txn import Txn, TxnResult
 from ._watch import Change, Watch
@@ -38,7 +38,9 @@ __all__ = [
     "Compacted",
     "Conflict",
     "Denied",
+    "Holder",
     "Item",
+    "Keys",
     "Lease",
     "LeaseLost",
     "Lock",

@@ -15,9 +15,9 @@ from ._items import Item, duration, parse_item, path, raw_value
 from ._json import UNPARSED, encode
 from ._leader import Candidate
 from ._leases import Lease, Registration
-from ._locks import Lock
+from ._locks import Holder, Lock
 from ._mirror import Mirror
-from ._ranges import Range, read_range
+from ._ranges import Keys, Range, count_keys, read_keys, read_query, read_range
 from ._resource import Owner, opens
 from ._settings import FilePath, resolve
 from ._transport import Call, Kind, Transport, post
@@ -66,20 +66,24 @@ class AsyncClient(Owner):
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
-    async def get(self, key: str, default: Any = None) -> Any:
-        """Returns a key's value, or `default` if the key does not exist."""
-        item = await self.item(key)
+    async def get(self, key: str, default: Any = None, *, stale: bool = False) -> Any:
+        """Returns a key's value, or `default` if the key does not exist.
+
+        A `stale` read returns one node's state. It works without a quorum, but can miss writes, even those of this client.
+        """
+        item = await self.item(key, stale=stale)
         return default if item is None else item.value
 
-    async def item(self, key: str, *, revision: int | None = None) -> Item | None:
+    async def item(self, key: str, *, revision: int | None = None, stale: bool = False) -> Item | None:
         """Returns a key's value with its revision, now or as it was at `revision`."""
-        query = None if revision is None else {"revision": revision}
-        try:
-            return parse_item(await self._transport.json(Call(Kind.READ, "GET", path("kv", key), query)))
-        except NotApplied as error:
-            if error.code != "key_not_found":
-                raise
-            return None
+        found = await self._read(key, read_query(revision=revision, stale=stale))
+        return None if found is None else parse_item(found)
+
+    async def ttl(self, key: str) -> float | None:
+        """Returns an estimate of the time until a key expires, or `None` if the key does not exist or does not expire."""
+        found = await self._read(key, {})
+        remaining_ms: int | None = None if found is None else found.get("ttl_ms")
+        return None if remaining_ms is None else remaining_ms / 1000
 
     async def range(
         self,
@@ -89,11 +93,59 @@ class AsyncClient(Owner):
         end: str | None = None,
         limit: int | None = None,
         revision: int | None = None,
+        cursor: str | None = None,
+        descending: bool = False,
+        stale: bool = False,
     ) -> Range | Any:  # always a `Range`; `Any` lets the caller assign a plain list to the same variable
-        """Returns the items with a prefix, or from `start` up to but not including `end`, in key order and at one revision."""
-        given = {"prefix": prefix, "start": start, "end": end, "revision": revision}
-        query = {name: value for name, value in given.items() if value is not None}
+        """Returns the items with a prefix, or from `start` up to but not including `end`, in key order and at one revision.
+
+        If `limit` leaves items out, the result has a `cursor`. Repeat the call with it to get the next items.
+        """
+        query = read_query(
+            prefix=prefix, start=start, end=end, revision=revision, cursor=cursor, descending=descending, stale=stale
+        )
         return await read_range(self._transport, query, limit)
+
+    async def keys(
+        self,
+        prefix: str | None = None,
+        *,
+        start: str | None = None,
+        end: str | None = None,
+        limit: int | None = None,
+        revision: int | None = None,
+        cursor: str | None = None,
+        descending: bool = False,
+        stale: bool = False,
+        delimiter: str | None = None,
+    ) -> Keys:
+        """Returns the keys of a `range`, without transferring their values.
+
+        With `delimiter`, lists one level like a directory: deeper keys appear once as their folder, such as `shop/eu/`.
+        """
+        query = read_query(
+            prefix=prefix,
+            start=start,
+            end=end,
+            revision=revision,
+            cursor=cursor,
+            descending=descending,
+            stale=stale,
+            delimiter=delimiter,
+        )
+        return await read_keys(self._transport, query, limit)
+
+    async def count(
+        self,
+        prefix: str | None = None,
+        *,
+        start: str | None = None,
+        end: str | None = None,
+        revision: int | None = None,
+        stale: bool = False,
+    ) -> int:
+        """Returns the number of keys in a `range`, without transferring them."""
+        return await count_keys(self._transport, read_query(prefix=prefix, start=start, end=end, revision=revision, stale=stale))
 
     async def put(
         self,
@@ -130,12 +182,20 @@ class AsyncClient(Owner):
         """Deletes the keys with a prefix, 1,000 in each revision, and returns their number. The timeout applies to each batch."""
         if not prefix:
             raise ValueError("the prefix is empty")
+        return await self._delete_batches({"prefix": prefix})
 
+    async def delete_range(self, start: str, end: str) -> int:
+        """Deletes the keys from `start` up to but not including `end`, like `delete_prefix`."""
+        if not start or not end:
+            raise ValueError("the start or the end of the range is empty")
+        return await self._delete_batches({"start": start, "end": end})
+
+    async def _delete_batches(self, bounds: dict[str, str]) -> int:
         deleted = 0
         cursor: str | None = None
         while True:
             try:
-                batch = await self._delete_batch(prefix, cursor)
+                batch = await self._delete_batch(bounds, cursor)
             except BalsaError as error:
                 if not deleted:
                     raise
@@ -147,8 +207,8 @@ class AsyncClient(Owner):
             if not cursor:
                 return deleted
 
-    async def _delete_batch(self, prefix: str, cursor: str | None) -> Any:
-        query = {"prefix": prefix, "one_batch": "true"}
+    async def _delete_batch(self, bounds: dict[str, str], cursor: str | None) -> Any:
+        query = {**bounds, "one_batch": "true"}
         if cursor:
             query["cursor"] = cursor
         try:
@@ -157,8 +217,8 @@ class AsyncClient(Owner):
             if error.code != "unknown_parameter":
                 raise
 
-        # A node before 0.6 can only delete the whole prefix in one request.
-        return await self._transport.json(Call(Kind.WRITE, "DELETE", "/v1/kv", {"prefix": prefix}))
+        # A node before 0.6 can only delete the whole range in one request.
+        return await self._transport.json(Call(Kind.WRITE, "DELETE", "/v1/kv", bounds))
 
     async def increment(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
         """Adds to the integer in a key exactly once, and returns the result. A missing key counts as 0.
@@ -222,12 +282,19 @@ class AsyncClient(Owner):
         return parse_result(await self._transport.json(post(Kind.WRITE if writes else Kind.READ, "/v1/txn", txn._body)))
 
     @opens
-    async def watch(self, prefix: str | None = None, *, key: str | None = None, after: int | None = None) -> Watch:
-        """Watches the keys with a prefix, or one key, from now on or after a revision."""
+    async def watch(
+        self, prefix: str | None = None, *, key: str | None = None, after: int | None = None, previous: bool = False
+    ) -> Watch:
+        """Watches the keys with a prefix, or one key, from now on or after a revision.
+
+        With `previous`, each change also has the item that it replaced or deleted.
+        """
         if (prefix is None) == (key is None):
             raise ValueError("give either a prefix or a key")
-        keys = {"prefix": prefix or ""} if key is None else {"key": key}
-        return await self._open(Watch(self._transport, keys, after), Watch._start)
+        query = {"prefix": prefix or ""} if key is None else {"key": key}
+        if previous:
+            query["prev"] = "true"
+        return await self._open(Watch(self._transport, query, after), Watch._start)
 
     @opens
     async def mirror(
@@ -258,6 +325,11 @@ class AsyncClient(Owner):
         """
         return await self._open(Lock(self._transport, name, ttl), lambda lock: lock._acquire(wait, {}))
 
+    async def holder(self, name: str) -> Holder | None:
+        """Returns the holder of a lock or the leader of an election, or `None` if there is none."""
+        holder = (await self._transport.json(Call(Kind.READ, "GET", path("locks", name))))["holder"]
+        return None if holder is None else Holder(holder["token"], holder.get("owner"))
+
     @opens
     async def elect(self, name: str, value: Any, *, ttl: float = 10, wait: float | None = None) -> Lock:
         """Waits to become the leader, like `lock`. While this candidate leads, the key `name` has its value."""
@@ -271,6 +343,15 @@ class AsyncClient(Owner):
         """
         async with self._own(Candidate(self._transport, name, value, ttl)) as candidate:
             return await candidate.run(work)
+
+    async def _read(self, key: str, query: Mapping[str, str | int]) -> Any:
+        """Returns the response for a key, or `None` if the key does not exist."""
+        try:
+            return await self._transport.json(Call(Kind.READ, "GET", path("kv", key), query))
+        except NotApplied as error:
+            if error.code != "key_not_found":
+                raise
+            return None
 
     async def _put(self, key: str, value: Any, kind: str | None, revision: int | None, query: dict[str, str] | None) -> int:
         body, kind = raw_value(value, kind) or (encode({"value": value}), "application/json")

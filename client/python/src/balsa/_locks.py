@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote
 
@@ -21,6 +22,14 @@ _WAIT_MAX_SECONDS = 365 * 86_400
 _GRACE_SECONDS = 1
 # How many of a client's callers wait in the cluster for one lock. Each costs a socket and renewals, so the others wait here.
 _WAITERS_MAX = 32
+
+
+@dataclass(frozen=True, slots=True)
+class Holder:
+    """The holder of a lock, with its fencing token. The libraries set `owner` to their host name and process ID."""
+
+    token: int
+    owner: str | None
 
 
 class Lock(Lease):

@@ -37,9 +37,12 @@ class Txn:
             return self._add("if", {"key": key, "value_base64": base64.b64encode(raw[0]).decode()})
         return self._add("if", {"key": key, "value": value})
 
-    def if_lock(self, lock: Lock) -> Txn:
-        """Requires that the lock is still held."""
-        return self._add("if", {"lock": lock.name, "token": lock.token})
+    def if_lock(self, lock: Lock | str, token: int | None = None) -> Txn:
+        """Requires that the lock is still held. For a lock of another process, give its name and its fencing token."""
+        if isinstance(lock, str) == (token is None):
+            raise TypeError("give either a lock, or its name and its fencing token")
+        name, token = (lock, token) if isinstance(lock, str) else (lock.name, lock.token)
+        return self._add("if", {"lock": name, "token": token})
 
     def otherwise(self) -> Txn:
         self._branch = "else"

@@ -30,16 +30,18 @@ class Change:
     key: str
     revision: int
     item: Item | None
+    #: The item before the change, if the key existed and the watch was opened with `previous`.
+    previous: Item | None = None
 
 
 class Stream:
     """The connections of one watch. Except for `stop`, only its reader may use it."""
 
-    def __init__(self, transport: Transport, keys: dict[str, str], after: int | None, cluster: str | None = None) -> None:
+    def __init__(self, transport: Transport, query: dict[str, str], after: int | None, cluster: str | None = None) -> None:
         self.revision = after
         #: The number of progress events so far.
         self.heartbeats = 0
-        self._transport, self._keys, self._cluster = transport, keys, cluster
+        self._transport, self._query, self._cluster = transport, query, cluster
         self._stopped = transport.event()
         self._runtime = transport.runtime
         self._connection: Connection | None = None
@@ -79,7 +81,7 @@ class Stream:
         if self._stopped.is_set():
             return
         self._connected_at, self._runtime = now(), self._transport.runtime
-        query = self._keys if self.revision is None else {**self._keys, "from": str(self.revision + 1)}
+        query = self._query if self.revision is None else {**self._query, "from": str(self.revision + 1)}
         call = Call(Kind.STREAM, "GET", "/v1/watch", query, lane=Lane.LASTING, is_abandoned=self._stopped.is_set)
         cluster = (await self._transport.send(call)).headers.get("balsa-cluster")
         self._connection = call.connection
@@ -105,7 +107,9 @@ class Stream:
             if kind == "compacted" and not complete:
                 raise Compacted(f"the changes up to revision {data['oldest_revision']} were compacted", "compacted")
             if kind in ("put", "delete"):
-                self._partial.append(Change(key_of(data), data["revision"], parse_item(data) if kind == "put" else None))
+                item = parse_item(data) if kind == "put" else None
+                previous = parse_item(data["prev"]) if data.get("prev") else None
+                self._partial.append(Change(key_of(data), data["revision"], item, previous))
             elif kind == "progress":
                 self.heartbeats += 1
             if "id" in fields:
@@ -122,9 +126,9 @@ class Watch(Resource):
     It waits through outages, and raises `Compacted` or `ClusterChanged` if it cannot continue.
     """
 
-    def __init__(self, transport: Transport, keys: dict[str, str], after: int | None) -> None:
+    def __init__(self, transport: Transport, query: dict[str, str], after: int | None) -> None:
         super().__init__(transport)
-        self._stream = Stream(transport, keys, after)
+        self._stream = Stream(transport, query, after)
         self._ready: deque[Change] = deque()
         self._is_reading = False
 
