@@ -4,28 +4,24 @@
 //! before a read takes its view of the store, the caller is authorized again. For writes, the store repeats
 //! the authorization when it applies the command.
 
+mod authenticate;
+
 use super::auth::access_error::{AccessError, describe, verb};
-use super::auth::credentials::{Authorization, Credentials};
+use super::auth::credentials::Credentials;
 use super::auth::issuers::{Grant, IssuedCaller};
 use super::auth::local_access::Suspension;
-use super::auth::login_token;
 use super::auth::service_accounts::ServiceAccounts;
-use super::auth::signing_keys::VerifyError;
 use super::connection::ConnectionInfo;
 use super::error::Error;
 use super::state::Service;
-use crate::expiry::{Kind, SHORT_LIFETIME_MS};
-use crate::gossip::Dated;
+use authenticate::{authenticate_certificate, authenticate_node, authenticate_token};
 use balsa_engine::request::{ReadError, Unavailable};
-use balsa_store::access::{ADMINISTRATORS, ALL, ANONYMOUS, KUBERNETES, Scope, issuer_of};
+use balsa_store::access::{ADMINISTRATORS, ALL, ANONYMOUS, Scope};
 use balsa_store::command::{self, Claims, EtcdTxn, Forbidden, Operation, Permission, RequestId};
 use balsa_store::{Access, Rights, View};
-use balsa_tls::jwt::{TokenError, UnverifiedClaims, VerifiedToken};
-use balsa_tls::{HeldKey, jwt, token};
-use balsa_wire::duration::spoken;
-use balsa_wire::secrets;
+use balsa_tls::HeldKey;
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// The number of initial log entries that set up access control in a cluster bootstrapped with a cluster key.
 /// Until they are applied, permissions are unknown. A cluster that got its key later already has more entries
@@ -39,7 +35,7 @@ const LISTED_MAX: usize = 5;
 pub(crate) struct Caller {
     /// The authenticated identity, or `None` for an anonymous caller.
     principal: Option<Box<Principal>>,
-    /// Set if the caller has become anonymous, because its token was revoked or its password was replaced.
+    /// Set if the caller has become anonymous, because its credentials were revoked or have expired.
     revocation: Option<Box<AccessError>>,
     /// The permissions of the caller's roles, including those of the role `anonymous`.
     rights: Arc<Rights>,
@@ -101,11 +97,22 @@ impl Principal {
         Principal { issued: Some(caller), ..plain }
     }
 
-    /// Returns the error that a new request would get, if the token or the password is no longer in `access`.
-    fn revocation(&self, access: &Access) -> Option<AccessError> {
-        let is_valid = self.token.is_empty()
-            || access.tokens().contains_key(&self.token)
-            || access.is_current_password(&self.token, &self.name);
+    /// Returns whether the credentials have expired, or their cluster key was deleted.
+    fn has_expired(&self) -> bool {
+        self.expires.is_some_and(|expires| expires <= Instant::now())
+            || self.cluster_key.as_ref().is_some_and(|(key, _)| key.is_deleted())
+    }
+
+    /// Returns the reason why the credentials are no longer valid in `view`, if there is one.
+    fn revocation(&self, view: &View) -> Option<AccessError> {
+        let access = view.access();
+        let stored = access.tokens().get(&self.token);
+        if self.has_expired() || stored.is_some_and(|token| token.has_expired(view.position().time_ms)) {
+            return Some(AccessError::ExpiredToken("the token expired during this request".to_owned()));
+        }
+
+        let is_valid =
+            self.token.is_empty() || stored.is_some() || access.is_current_password(&self.token, &self.name);
         if is_valid {
             None
         } else if self.is_login {
@@ -199,13 +206,12 @@ impl Caller {
     /// Returns this caller with its permissions in `view`. It becomes anonymous if its token was revoked or
     /// has expired, or its password was replaced.
     pub(super) fn reauthorized(&self, view: &View) -> Caller {
-        let access = view.access();
         let revocation = match &self.principal {
-            Some(principal) => principal.revocation(access).map(Box::new),
+            Some(principal) => principal.revocation(view).map(Box::new),
             None => self.revocation.clone(),
         };
 
-        let principal = self.principal.as_deref().filter(|_| revocation.is_none() && !self.has_expired());
+        let principal = self.principal.as_deref().filter(|_| revocation.is_none());
         let Grant { rights, claims } = grant_of(principal, view);
 
         Caller {
@@ -219,7 +225,8 @@ impl Caller {
         }
     }
 
-    /// Returns the error for the caller's credentials, if [`Caller::reauthorized`] found them revoked.
+    /// Returns the error for the caller's credentials, if [`Caller::reauthorized`] found them revoked or
+    /// expired.
     pub(crate) fn revocation(&self) -> Option<AccessError> {
         self.revocation.as_deref().cloned()
     }
@@ -227,10 +234,7 @@ impl Caller {
     /// Returns whether the caller's token has expired, or the cluster key that authenticated the caller was
     /// deleted.
     pub(crate) fn has_expired(&self) -> bool {
-        self.principal.as_ref().is_some_and(|principal| {
-            principal.expires.is_some_and(|expires| expires <= Instant::now())
-                || principal.cluster_key.as_ref().is_some_and(|(key, _)| key.is_deleted())
-        })
+        self.principal.as_deref().is_some_and(Principal::has_expired)
     }
 
     /// Returns whether the caller's permissions reflect the roles and tokens as of the log entry `access`.
@@ -439,201 +443,4 @@ fn describe_groups(groups: &[String]) -> String {
         1..=LISTED_MAX => format!("its groups ({})", groups.join(", ")),
         count => format!("its {count} groups, which `balsa whoami` shows"),
     }
-}
-
-/// Returns the principal of a verified client certificate. A certificate cannot claim a name that is reserved
-/// for built-in administrators, Kubernetes service accounts or the callers of a token issuer.
-fn authenticate_certificate(service: &Service, common_name: &str) -> Option<Principal> {
-    let settings = service.client_certificates.as_ref();
-    if let Some(shared) = settings.and_then(|settings| settings.principal.as_ref()) {
-        let certificate = Some(common_name.to_owned());
-        return Some(Principal { certificate, ..Principal::without_token(shared, None) });
-    }
-
-    let is_issuers =
-        issuer_of(common_name).is_some_and(|issuer| service.issuer_names().any(|name| name == issuer));
-    let is_reserved =
-        ADMINISTRATORS.contains(&common_name) || common_name.starts_with(KUBERNETES) || is_issuers;
-    (!is_reserved).then(|| Principal::without_token(common_name, None))
-}
-
-/// Authenticates another node that connects as a client.
-fn authenticate_node(service: &Service, connection: ConnectionInfo) -> Result<Principal, AccessError> {
-    let key = service.tls.as_ref().zip(connection.node_key).map(|(tls, id)| tls.held(id));
-    match key {
-        Some(key) if !key.is_deleted() => Ok(Principal::root(key, "a node".to_owned(), None)),
-        _ => Err(AccessError::InvalidCredentials(
-            "the cluster key that opened this connection was deleted".to_owned(),
-        )),
-    }
-}
-
-/// Authenticates a token. Returns `None` if it is not meant for this cluster and authentication is disabled.
-fn authenticate_token(
-    service: &Service,
-    view: &View,
-    authorization: &Authorization<'_>,
-    connection: ConnectionInfo,
-) -> Result<Option<Principal>, AccessError> {
-    let secret = match authorization {
-        Authorization::Secret(secret) => secret,
-        Authorization::Unsupported => return foreign_credentials(view),
-        Authorization::DiscardedLogin => {
-            let why =
-                "the HTTP API accepts no passwords, because etcd_require_client_cert is set; use a token";
-            return foreign_credentials(view).map_err(|_| AccessError::InvalidCredentials(why.to_owned()));
-        }
-    };
-
-    // A login token stands for a password, and needs the same protection.
-    if let Some(tls) = &service.tls
-        && secret.starts_with(login_token::PREFIX)
-    {
-        if !service.accepts_secrets(connection) {
-            return Err(AccessError::PlaintextPassword);
-        }
-        let (name, user) = login_token::verify(tls, view.access(), secret).ok_or(AccessError::EndedLogin)?;
-        let token = user.password_id();
-        return Ok(Some(Principal { token, is_login: true, ..Principal::without_token(name, None) }));
-    }
-
-    // The tokens of identity providers are long, so look for a verified one before anything scans the text.
-    if service.accepts_secrets(connection)
-        && let Some(caller) = service.issuers.iter().find_map(|issuer| issuer.remembered(secret))
-    {
-        return Ok(Some(Principal::issued(caller)));
-    }
-
-    // An access token contains its ID, and a signed token (JWT) has none.
-    let id = secrets::id_of(secret);
-    if id.is_none() && secret.starts_with(secrets::TOKEN_PREFIX) {
-        return Err(AccessError::InvalidCredentials("the token is incomplete".to_owned()));
-    }
-    if id.is_none() && !jwt::is_signed_token(secret) {
-        return foreign_credentials(view);
-    }
-    if !service.accepts_secrets(connection) {
-        return Err(AccessError::PlaintextToken { id: id.unwrap_or("(signed)").to_owned() });
-    }
-
-    let principal = match id {
-        Some(id) => authenticate_access_token(service, view, id, secret)?,
-        None => authenticate_jwt(service, secret)?,
-    };
-    Ok(Some(principal))
-}
-
-/// Authenticates an access token against its stored digest and expiry time.
-fn authenticate_access_token(
-    service: &Service,
-    view: &View,
-    id: &str,
-    secret: &str,
-) -> Result<Principal, AccessError> {
-    let digest = token::digest_of(secret);
-    let Some(token) = view.access().tokens().get(id) else {
-        return Err(AccessError::UnknownToken(id.to_owned()));
-    };
-    if token.digest != digest.as_ref() {
-        return Err(AccessError::InvalidCredentials(format!("token {id} is incomplete or mistyped")));
-    }
-
-    // An expired token is marked too, so that status can name a client that has lost its access.
-    let id = id.to_owned();
-    let in_use = service.gossip.tokens.mark(&id);
-
-    let now_ms = service.handle.status().cluster_time_ms;
-    if token.has_expired(now_ms) {
-        let ago = spoken(now_ms - token.ends_ms);
-        return Err(AccessError::InvalidCredentials(format!(
-            "token {id} of `{}` expired {ago} ago, according to the cluster's clock",
-            token.name
-        )));
-    }
-
-    // Convert the expiry from cluster time to this node's clock, so that a stream can check it cheaply.
-    let expires =
-        (token.ends_ms != 0).then(|| Instant::now() + Duration::from_millis(token.ends_ms - now_ms));
-    Ok(Principal { token: id, _in_use: Some(in_use), ..Principal::without_token(&token.name, expires) })
-}
-
-/// Handles credentials that are not Balsa's, such as those for a proxy in front of this node.
-fn foreign_credentials(view: &View) -> Result<Option<Principal>, AccessError> {
-    if view.access().anonymous().is_admin() {
-        Ok(None)
-    } else {
-        Err(AccessError::InvalidCredentials(
-            "the Authorization header does not contain a token for this cluster: use `Bearer TOKEN`, or Basic with the token as password".to_owned(),
-        ))
-    }
-}
-
-/// Authenticates a signed token: an administrator's, which the cluster key has signed, that of a Kubernetes
-/// service account, or that of an identity provider.
-fn authenticate_jwt(service: &Service, secret: &str) -> Result<Principal, AccessError> {
-    let invalid = |why: TokenError| AccessError::InvalidCredentials(format!("invalid token: {why}"));
-    let expiry_of = |verified: &VerifiedToken| Some(Instant::now() + verified.left());
-    let account = |verified: VerifiedToken| {
-        let name = format!("{KUBERNETES}{}", verified.name);
-        let in_use = mark_account_token(service, &name, &verified);
-        Principal { _in_use: in_use, ..Principal::without_token(&name, expiry_of(&verified)) }
-    };
-
-    // Try the cache of verified service account tokens first, because it avoids parsing the token.
-    if let Some(verified) = service.service_accounts.as_ref().and_then(|accounts| accounts.remembered(secret))
-    {
-        return Ok(account(verified));
-    }
-
-    if let Some(tls) = &service.tls
-        && let Some(verified) = tls.administrator(secret).map_err(invalid)?
-        && let Some(key_id) = verified.key
-    {
-        let expires = expiry_of(&verified);
-        return Ok(Principal::root(tls.held(key_id), verified.name, expires));
-    }
-
-    if !service.issuers.is_empty() {
-        let claims = UnverifiedClaims::of(secret)
-            .map_err(|why| AccessError::UnacceptableToken(format!("invalid token: {why}")))?;
-        if let Some(issuer) = service.issuers.iter().find(|issuer| claims.is_from(issuer.url())) {
-            return issuer.check(secret).map(Principal::issued);
-        }
-        if service.service_accounts.is_none() || !claims.sub.starts_with(jwt::ACCOUNT_SUBJECT) {
-            return Err(AccessError::UnacceptableToken(format!(
-                "this node does not accept tokens from the issuer {:.200}; GET /v1/issuers lists those that it accepts",
-                claims.iss.escape_debug().to_string()
-            )));
-        }
-    }
-
-    let Some(accounts) = &service.service_accounts else {
-        return Err(AccessError::InvalidCredentials(
-            "this node does not accept tokens from this issuer".to_owned(),
-        ));
-    };
-    accounts.check(secret).map(account).map_err(|error| match error {
-        VerifyError::Invalid(why) => invalid(why),
-        VerifyError::Unverifiable { why, fetch } => {
-            AccessError::Unverifiable { issuer: "the Kubernetes cluster".to_owned(), why, fetch }
-        }
-    })
-}
-
-/// Marks a service account's token as used, unless it is one of the short-lived ones that the kubelet renews.
-fn mark_account_token(service: &Service, name: &str, token: &VerifiedToken) -> Option<Arc<dyn Send + Sync>> {
-    let begins_ms = token.issued?.saturating_mul(1_000);
-    let ends_ms = token.ends.saturating_mul(1_000);
-    if ends_ms.saturating_sub(begins_ms) <= SHORT_LIFETIME_MS {
-        return None;
-    }
-
-    let kind = Kind::ServiceAccountToken;
-    Some(service.gossip.presented.mark(&Dated {
-        kind,
-        name: name.to_owned(),
-        detail: String::new(),
-        begins_ms,
-        ends_ms,
-    }))
 }

@@ -49,7 +49,7 @@ pub(crate) enum AccessError {
     /// An identity provider's token is invalid, and so would be the next one from the same source.
     #[error("{0}")]
     UnacceptableToken(String),
-    /// An identity provider's token has expired.
+    /// An identity provider's token has expired, or any token has expired during the request.
     #[error("{0}")]
     ExpiredToken(String),
     /// A token cannot be verified yet, because its signing key is unknown.
