@@ -23,16 +23,12 @@ struct Document {
 }
 
 impl KeySet {
-    /// Parses a JWK set. Skips the keys that are for encryption, symmetric or of an unsupported kind.
+    /// Parses a JWK set. Skips the keys that are for encryption, symmetric or of an unsupported kind. A set
+    /// without keys is valid, because an issuer may withdraw all of them.
     pub fn parse(json: &[u8]) -> Result<KeySet, String> {
         let document: Document =
             serde_json::from_slice(json).map_err(|error| format!("the keys are not a JWK set: {error}"))?;
-
-        let keys: Vec<SigningKey> = document.keys.iter().filter_map(SigningKey::parse).collect();
-        if keys.is_empty() {
-            return Err("the JWK set has no signing key of the kinds RSA, P-256 and P-384".to_owned());
-        }
-        Ok(KeySet(keys))
+        Ok(KeySet(document.keys.iter().filter_map(SigningKey::parse).collect()))
     }
 
     /// Verifies a token with the key that its header names, or with any if it names none. The header's other
@@ -46,6 +42,11 @@ impl KeySet {
             return Err(TokenError::Wrong("it has no signature".to_owned()));
         }
         let header = decode_header(token).map_err(wrong)?;
+        if header.alg == Algorithm::EdDSA {
+            return Err(TokenError::Wrong(
+                "its algorithm EdDSA is not supported; use RS256 or ES256".to_owned(),
+            ));
+        }
 
         let mut result = Err(TokenError::UnknownKey);
         for key in self.0.iter().filter(|key| header.kid.is_none() || key.id == header.kid) {
