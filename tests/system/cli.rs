@@ -323,3 +323,13 @@ async fn a_node_survives_sighup_and_a_log_that_nobody_reads() -> Outcome<()> {
     assert!(cluster.process(0).wait_for_exit(WAIT_TIMEOUT).await?.success());
     Ok(())
 }
+
+#[tokio::test]
+async fn a_slot_in_place_of_a_node_id_gets_a_hint() -> Outcome<()> {
+    let cluster = Cluster::start(3, &[]).await?;
+    for (command, hint) in [("transfer 2", true), ("members remove 2", true), ("transfer 7", false)] {
+        let (code, _, log) = sh(&format!("$balsa {command}"), cluster.address(0)).await?;
+        assert_eq!((code, log.contains("--slot")), (Some(1), hint), "{command}: {log}");
+    }
+    Ok(())
+}

@@ -47,3 +47,13 @@ async fn a_stalled_cluster_fails_the_load_but_builds_no_backlog() -> Outcome<()>
     assert!(report["skipped"].as_u64() > Some(1000), "{report}");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_load_reports_no_strike() -> Outcome<()> {
+    let cluster = Cluster::start(1, &[]).await?;
+    let script =
+        format!("{PRELUDE} $balsa load $gentle --clean --duration 1s | awk '/^strikes/ {{ print $2 }}'");
+    let (_, strikes, log) = sh(&script, cluster.address(0)).await?;
+    assert_eq!(strikes, "0\n", "{log}");
+    Ok(())
+}

@@ -6,7 +6,7 @@ use crate::cli::error::CliError;
 use crate::cli::output::{Output, hints};
 use crate::cli::process::signals::Signals;
 use crate::failover::{self, Measurement, Plan};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How often the key given with `--until` is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -25,14 +25,13 @@ pub(super) async fn run(
 
     let stopped = keys.shutdown_signal()?;
     let measured = failover::measure_under_load(&plan, async || {
-        let since = Instant::now();
         tokio::select! {
             () = after(args.duration) => {}
             () = key_exists(client, args.until.as_deref()) => {}
             () = stopped => {}
             interrupted = tokio::signal::ctrl_c() => interrupted.map_err(|error| failover::Failure(error.to_string()))?,
         }
-        Ok(vec![since])
+        Ok(Vec::new())
     });
     keys.finish(client, measured.await.map_err(CliError::from)).await
 }

@@ -25,9 +25,11 @@ pub(super) async fn members(
         MembersCommand::Add { id, peer_address, client_address, slot } => {
             client.add_member(&AddMember { id, slot, peer_address, client_address }).await?
         }
-        MembersCommand::Promote(which) => client.promote_member(&node_id(client, which).await?).await?,
+        MembersCommand::Promote(which) => {
+            client.promote_member(&node_id(client, output, which).await?).await?
+        }
         MembersCommand::Remove { which, dry_run } => {
-            let id = node_id(client, which).await?;
+            let id = node_id(client, output, which).await?;
             if dry_run {
                 return preview_removal(client, output, &id).await;
             }
@@ -46,12 +48,7 @@ pub(super) async fn members(
 
 async fn preview_removal(client: &Client, output: &Output, id: &str) -> Result<(), CliError> {
     let status = client.status().await?;
-
-    // A node ID is a hexadecimal number, so neither leading zeros nor case matter.
-    let digits = id.trim_start_matches('0');
-    let is_member =
-        status.members.iter().any(|member| member.id.trim_start_matches('0').eq_ignore_ascii_case(digits));
-    if !is_member {
+    if !has_member(&status, id) {
         return Err(CliError::Failed(format!("there is no member `{id}`; `balsa members` lists them")));
     }
 
@@ -76,9 +73,9 @@ pub(super) async fn transfer(
     to: Option<String>,
     slot: Option<u32>,
 ) -> Result<(), CliError> {
-    let to = match slot {
-        Some(_) => Some(node_id(client, MemberArgs { id: None, slot }).await?),
-        None => to,
+    let to = match (to, slot) {
+        (None, None) => None,
+        (id, slot) => Some(node_id(client, output, MemberArgs { id, slot }).await?),
     };
     output.members(&client.transfer_leadership(to.as_deref()).await?.members);
     Ok(())
@@ -100,11 +97,16 @@ pub(super) async fn raise_feature_level(
 }
 
 /// Resolves a member that was given by node ID or by slot to its node ID.
-async fn node_id(client: &Client, which: MemberArgs) -> Result<String, CliError> {
-    let slot = match which {
-        MemberArgs { id: Some(id), .. } => return Ok(id),
-        MemberArgs { slot, .. } => slot.unwrap_or_default(),
-    };
+async fn node_id(client: &Client, output: &Output, which: MemberArgs) -> Result<String, CliError> {
+    if let Some(id) = which.id {
+        if is_only_a_slot(client, &id).await {
+            output.note(&format!(
+                "{id} is a slot, and not a node ID; to choose that member, pass `--slot {id}`"
+            ));
+        }
+        return Ok(id);
+    }
+    let slot = which.slot.unwrap_or_default();
 
     let status = client.status().await?;
     let holders: Vec<&str> =
@@ -117,4 +119,17 @@ async fn node_id(client: &Client, which: MemberArgs) -> Result<String, CliError>
             holders.join(" or ")
         ))),
     }
+}
+
+/// Returns whether `id` is the slot of a member, and the node ID of none.
+async fn is_only_a_slot(client: &Client, id: &str) -> bool {
+    let Ok(slot) = id.parse::<u32>() else { return false };
+    let Ok(status) = client.status().await else { return false };
+    !has_member(&status, id) && status.members.iter().any(|member| member.slot == slot)
+}
+
+fn has_member(status: &ClusterAnswer, id: &str) -> bool {
+    // A node ID is a hexadecimal number, so neither leading zeros nor case matter.
+    let digits = id.trim_start_matches('0');
+    status.members.iter().any(|member| member.id.trim_start_matches('0').eq_ignore_ascii_case(digits))
 }
