@@ -3,9 +3,11 @@
 //!
 //! Each page gets a new cluster and one shell for all its steps ([`shell_on_cluster`]). `curl` is wrapped so
 //! that it fails on an error status and stops reading a streaming response after one second. The first failed
-//! step fails the test.
+//! step fails the test. The pages that people paste from before they have read anything else also run in [`zsh`].
 
-use crate::support::shell_on_cluster::{self, Ran};
+mod zsh;
+
+use crate::support::shell_on_cluster::{self, Ran, Shell};
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
 use balsa_harness::page;
 use std::path::{Path, PathBuf};
@@ -49,7 +51,8 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     let (mut ran, mut compared, mut shown) = (0, 0, 0);
     for path in &pages {
         let page = path.display();
-        let figures = run_page(path).await.map_err(|Failure(why)| Failure(format!("{page}: {why}")))?;
+        let figures =
+            run_page(path, Shell::Bash).await.map_err(|Failure(why)| Failure(format!("{page}: {why}")))?;
         println!(
             "{page}: {} steps run, {} outputs compared, {} blocks only shown",
             figures.0, figures.1, figures.2
@@ -58,6 +61,17 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
         compared += figures.1;
         shown += figures.2;
     }
+
+    for page in zsh::PAGES.map(Path::new) {
+        if arguments.pages.is_empty() || pages.iter().any(|chosen| chosen == page) {
+            let in_zsh = |Failure(why)| Failure(format!("{} in zsh: {why}", page.display()));
+            zsh::compare_arguments(page).await.map_err(in_zsh)?;
+            if pages.iter().any(|runnable| runnable == page) {
+                run_page(page, Shell::Zsh).await.map_err(in_zsh)?;
+            }
+        }
+    }
+
     Ok(format!(
         "{ran} steps of {} pages run, {compared} outputs compared, {shown} blocks only shown",
         pages.len()
@@ -81,7 +95,7 @@ fn find_pages(directory: &Path, pages: &mut Vec<PathBuf>) -> Outcome<()> {
     Ok(())
 }
 
-async fn run_page(page: &Path) -> Outcome<(usize, usize, usize)> {
+async fn run_page(page: &Path, shell: Shell) -> Outcome<(usize, usize, usize)> {
     let root = balsa_harness::workspace();
     let text = std::fs::read_to_string(root.join(page)).context("read it")?;
     let (steps, shown) = page::steps(&text)?;
@@ -90,9 +104,13 @@ async fn run_page(page: &Path) -> Outcome<(usize, usize, usize)> {
     let data = text.split_once("dev --data ").and_then(|(_, rest)| rest.split(['`', ' ', '\n']).next());
     let link = data.map_or_else(String::new, |data| format!("ln -s balsa-data {data}\n"));
     let client = root.join("client").display().to_string().replace('\'', r"'\''");
-    let ran =
-        shell_on_cluster::run(&format!("{PRELUDE}{link}ln -s '{client}' client\n"), &scripts, PAGE_TIME)
-            .await?;
+    let ran = shell_on_cluster::run_in(
+        shell,
+        &format!("{PRELUDE}{link}ln -s '{client}' client\n"),
+        &scripts,
+        PAGE_TIME,
+    )
+    .await?;
     let mut compared = 0;
     for (step, Ran { status, out, err }) in steps.iter().zip(&ran.ran) {
         let explain = |what: &str| {

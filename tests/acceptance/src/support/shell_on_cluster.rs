@@ -38,18 +38,53 @@ pub(crate) struct Page {
     pub output: String,
 }
 
-/// Starts a cluster, runs `prelude` and then each of `scripts` in one shell, and stops the cluster.
+/// The shell that runs the scripts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Shell {
+    Bash,
+    /// An interactive zsh into which the scripts are pasted, as on macOS. It has no comments.
+    Zsh,
+}
+
+impl Shell {
+    /// Returns the command that runs a script in a new process group.
+    pub(crate) fn command(self, script: &Path) -> Outcome<Command> {
+        // In a session of its own, an interactive shell cannot take over the terminal.
+        let mut command = Command::new("setsid");
+        match self {
+            Shell::Bash => command.arg("bash").arg(script).stdin(Stdio::null()),
+            Shell::Zsh => {
+                command.args(["zsh", "-f", "-i"]).stdin(File::open(script).context("open the script")?)
+            }
+        };
+        command.kill_on_drop(true);
+        Ok(command)
+    }
+}
+
+/// Starts a cluster, runs `prelude` and then each of `scripts` in one bash, and stops the cluster.
 pub(crate) async fn run(prelude: &str, scripts: &[String], limit: Duration) -> Outcome<Page> {
+    run_in(Shell::Bash, prelude, scripts, limit).await
+}
+
+/// Runs scripts like [`run`], in the given shell.
+pub(crate) async fn run_in(
+    shell: Shell,
+    prelude: &str,
+    scripts: &[String],
+    limit: Duration,
+) -> Outcome<Page> {
     let folder = tempfile::Builder::new().prefix("shell-").tempdir_in(binary::scratch()?);
     let folder = folder.context("create a directory")?;
     let ports = Ports::free()?;
     let mut dev = dev::prepare(folder.path(), ports.cluster)?;
-    let outcome = on_cluster(&mut dev, &ports, folder.path(), prelude, scripts, limit).await;
+    let outcome = on_cluster(shell, &mut dev, &ports, folder.path(), prelude, scripts, limit).await;
     dev::stop(&mut dev).await;
     outcome
 }
 
 async fn on_cluster(
+    shell: Shell,
     dev: &mut Process,
     ports: &Ports,
     folder: &Path,
@@ -68,9 +103,8 @@ async fn on_cluster(
         all += &format!("{{\n{script}}} >{at}.out 2>{at}.err </dev/null\necho $? >{at}.status\n");
     }
     std::fs::write(folder.join("script"), &all).context("write the script")?;
-    let mut shell = Command::new("bash");
+    let mut shell = shell.command(&std::path::absolute(folder.join("script")).context("find the script")?)?;
     shell
-        .arg("script")
         .current_dir(folder)
         .env("PATH", path(folder)?)
         .env("RESULTS", std::path::absolute(folder).context("find the directory")?)
@@ -82,13 +116,12 @@ async fn on_cluster(
         }
     }
     shell.env("KUBECONFIG", folder.join("no-kubeconfig"));
-    shell.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
     let output = File::create(folder.join("said")).context("create a file")?;
     shell.stderr(output);
-    let mut shell = shell.spawn().context("run bash")?;
+    let mut shell = shell.spawn().context("run the shell")?;
     let group = shell.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     let ended = match tokio::time::timeout(limit, shell.wait()).await {
-        Ok(status) => Some(status.context("wait for bash")?),
+        Ok(status) => Some(status.context("wait for the shell")?),
         Err(_) => None,
     };
     // Kill any background processes that the scripts left, because they would keep their ports.
