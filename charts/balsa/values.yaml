@@ -30,6 +30,8 @@ nameOverride: ""
 fullnameOverride: ""
 # -- Labels for the chart's Kubernetes objects, except Pods and volumes
 commonLabels: {}
+# -- Annotations for the chart's Kubernetes objects, except Pods and volumes. An object's own annotations take precedence
+commonAnnotations: {}
 
 # -- Node settings, as listed by `balsa-node serve --help`, for example `election_timeout_ms: 1000`. The chart sets slots,
 # addresses and peers itself
@@ -40,12 +42,21 @@ config:
 listenHost: 0.0.0.0
 # -- Additional environment variables for the nodes, as a list of `{name, value}`
 extraEnv: []
+# -- Additional volumes for the nodes' Pods. The names `data`, `tls`, `backups`, `backup-key` and `backup-ca` are reserved
+extraVolumes: []
+# -- Additional volume mounts for the nodes' container
+extraVolumeMounts: []
+# -- Additional containers for the nodes' Pods. They can read the cluster key, and a Pod is ready only while they are; see
+# "Sidecars and extra volumes" in docs/reference/kubernetes.md
+sidecars: []
 
 persistence:
   # -- Size of each member's volume. An upgrade cannot change it; see "Larger volumes" in docs/operating/kubernetes.md
   size: 8Gi
   # -- Storage class of the volumes; an upgrade cannot change it. If empty, the default storage class is used
   storageClass: ""
+  # -- Annotations for the volumes' claims. An upgrade cannot change them; see "Annotations" in docs/reference/kubernetes.md
+  annotations: {}
   # -- Retention policy for the volumes when the StatefulSet is deleted
   whenDeleted: Retain
 

@@ -70,12 +70,19 @@ schema knows only which values there are, and of which kind. */}}
 {{- include "balsa.checkBackup" . -}}
 
 {{- $metrics := .Values.metrics -}}
-{{- $texts := dict "podAnnotations" .Values.podAnnotations "podLabels" .Values.podLabels "commonLabels" .Values.commonLabels "service.labels" .Values.service.labels "nodeSelector" .Values.nodeSelector "service.annotations" .Values.service.annotations "serviceAccount.annotations" .Values.serviceAccount.annotations "metrics.serviceMonitor.labels" $metrics.serviceMonitor.labels "metrics.prometheusRule.labels" $metrics.prometheusRule.labels "metrics.dashboard.labels" $metrics.dashboard.labels -}}
+{{- $texts := dict "podAnnotations" .Values.podAnnotations "podLabels" .Values.podLabels "commonLabels" .Values.commonLabels "commonAnnotations" .Values.commonAnnotations "persistence.annotations" .Values.persistence.annotations "service.labels" .Values.service.labels "nodeSelector" .Values.nodeSelector "service.annotations" .Values.service.annotations "serviceAccount.annotations" .Values.serviceAccount.annotations "metrics.serviceMonitor.labels" $metrics.serviceMonitor.labels "metrics.prometheusRule.labels" $metrics.prometheusRule.labels "metrics.dashboard.labels" $metrics.dashboard.labels -}}
 {{- range $name, $table := $texts -}}
 {{- range $key, $value := $table -}}
 {{- if kindIs "map" $value -}}
 {{- fail (printf "%s.%s is a table, and must be a text: with --set, write a dot within a name as \\." $name $key) -}}
 {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Helm deletes and recreates hooks, so as a hook, the Secret would lose the cluster key. */ -}}
+{{- range $key, $_ := .Values.commonAnnotations -}}
+{{- if regexMatch "^(balsa\\.kv/|meta\\.helm\\.sh/|helm\\.sh/hook)" $key -}}
+{{- fail (printf "commonAnnotations has %s, which is reserved for the chart and Helm: remove it" $key) -}}
 {{- end -}}
 {{- end -}}
 {{- end }}
@@ -127,5 +134,23 @@ so that it can still be scaled down. */}}
 {{- if ne $class $live.storageClass -}}
 {{- fail (printf "persistence.storageClass is \"%s\", but the volumes were made with \"%s\", and a StatefulSet cannot change that: keep it" $class $live.storageClass) -}}
 {{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/* Rejects a change of persistence.annotations, because claim templates are immutable. The StatefulSet records the keys that
+the chart has set, so that annotations from a post-renderer or a webhook do not count as removed. */}}
+{{- define "balsa.checkClaimAnnotations" -}}
+{{- $live := include "balsa.live" . | fromJson -}}
+{{- if $live.size -}}
+  {{- $wanted := include "balsa.texts" .Values.persistence.annotations | fromYaml -}}
+  {{- $current := $live.claimAnnotations | default dict -}}
+  {{- $recorded := $live.claimAnnotationKeys | default "" | splitList "," | compact -}}
+  {{- range concat (keys $wanted) $recorded | sortAlpha -}}
+    {{- if not (deepEqual (pick $wanted .) (pick $current .)) -}}
+      {{- $delete := printf "kubectl -n %s delete statefulset %s --cascade=orphan" $.Release.Namespace (include "balsa.fullname" $) -}}
+      {{- $sizes := printf "--set replicaCount=%s --set initialSize=%s" (include "balsa.replicas" $) (include "balsa.initialSize" $) -}}
+      {{- fail (printf "persistence.annotations changes %s, but a StatefulSet's claim template is immutable: undo the change, or run `%s`, which keeps the Pods, and repeat this upgrade with `%s`. Existing claims change only with `kubectl annotate`" . $delete $sizes) -}}
+    {{- end -}}
+  {{- end -}}
 {{- end -}}
 {{- end }}

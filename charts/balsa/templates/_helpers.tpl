@@ -152,6 +152,21 @@ The chart's labels take precedence, and commonLabels come last. */}}
 {{ include "balsa.labelsWith" (list . dict) }}
 {{- end }}
 
+{{/* The field `annotations` of an object's metadata, starting on a new line, or nothing. Arguments: the root context, and the
+user's annotations for this object, which take precedence over commonAnnotations. */}}
+{{- define "balsa.annotationsWith" -}}
+{{- $annotations := deepCopy ((first .).Values.commonAnnotations | default dict) -}}
+{{- range $key, $value := last . }}{{ $_ := set $annotations $key $value }}{{ end -}}
+{{- with $annotations }}
+  annotations:
+    {{- include "balsa.texts" . | nindent 4 }}
+{{- end -}}
+{{- end }}
+
+{{- define "balsa.annotations" -}}
+{{ include "balsa.annotationsWith" (list . dict) }}
+{{- end }}
+
 {{/* The name of another StatefulSet with this release's selector, if there is one. The operator and `kubectl balsa render`
 use a cluster's name as its instance label, and the chart uses the release's name. */}}
 {{- define "balsa.sameSelector" -}}
@@ -175,11 +190,12 @@ app.kubernetes.io/component: failover-test
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "balsa.fullname" .) -}}
 {{- if $live -}}
 {{- $notes := $live.metadata.annotations | default dict -}}
-{{- $claim := (first ($live.spec.volumeClaimTemplates | default (list dict))).spec | default dict -}}
+{{- $claimTemplate := first ($live.spec.volumeClaimTemplates | default (list dict)) -}}
+{{- $claim := $claimTemplate.spec | default dict -}}
 {{- $followsRoles := dig "spec" "template" "metadata" "annotations" "balsa.kv/follows-roles" "" $live -}}
 {{- $image := "" -}}
 {{- range $live.spec.template.spec.containers }}{{ if eq .name "balsa" }}{{ $image = .image }}{{ end }}{{ end -}}
-{{ dict "image" $image "followsRoles" $followsRoles "roles" (index $notes "balsa.kv/roles") "replicas" $live.spec.replicas "initialSize" (index $notes "balsa.kv/initial-size") "replicaCount" (index $notes "balsa.kv/replica-count") "size" (dig "resources" "requests" "storage" "" $claim) "storageClass" (get $claim "storageClassName" | default "") | toJson }}
+{{ dict "image" $image "followsRoles" $followsRoles "roles" (index $notes "balsa.kv/roles") "replicas" $live.spec.replicas "initialSize" (index $notes "balsa.kv/initial-size") "replicaCount" (index $notes "balsa.kv/replica-count") "size" (dig "resources" "requests" "storage" "" $claim) "storageClass" (get $claim "storageClassName" | default "") "claimAnnotations" ($claimTemplate.metadata).annotations "claimAnnotationKeys" (index $notes "balsa.kv/claim-annotations") | toJson }}
 {{- else -}}
 {}
 {{- end -}}
@@ -235,6 +251,7 @@ name, its labels as YAML, and whether it can also run commands in those Pods. */
 {{- $name := include "balsa.fullname" $root -}}
 {{- $labels := include "balsa.mergeLabels" (list $root (index . 2) dict) | fromYaml -}}
 {{- $metadata := dict "name" (index . 1) "namespace" $root.Release.Namespace "labels" $labels | toYaml | nindent 2 -}}
+{{- $metadata = print $metadata (include "balsa.annotations" $root) -}}
 {{- $pods := list -}}
 {{- range until 64 }}{{ $pods = append $pods (printf "%s-%d" $name .) }}{{ end -}}
 apiVersion: v1

@@ -1,4 +1,4 @@
-{{/* The spec of the nodes' Pods. */}}
+{{/* The spec of the nodes' Pods. The node's container is the first: the hook, the Job and the template hash rely on that. */}}
 {{- define "balsa.podSpec" -}}
 {{- $name := include "balsa.fullname" . }}
 {{- $headless := include "balsa.headless" . }}
@@ -151,7 +151,15 @@ containers:
       {{- with include "balsa.backupMounts" . | trim }}
       {{- . | nindent 6 }}
       {{- end }}
-{{- if or $tlsSecret $clientCA $backupVolumes }}
+      {{- with .Values.extraVolumeMounts }}
+      {{- toYaml . | nindent 6 }}
+      {{- end }}
+  {{- range .Values.sidecars }}
+  {{- $sidecar := deepCopy . }}
+  {{- with .env }}{{ $_ := set $sidecar "env" (include "balsa.extraEnv" . | fromYamlArray) }}{{ end }}
+  {{- list $sidecar | toYaml | nindent 2 }}
+  {{- end }}
+{{- if or $tlsSecret $clientCA $backupVolumes .Values.extraVolumes }}
 volumes:
   {{- with $backupVolumes }}
   {{- . | nindent 2 }}
@@ -170,6 +178,9 @@ volumes:
             name: {{ quote . }}
             items: [{key: ca.crt, path: ca.crt}]
         {{- end }}
+  {{- end }}
+  {{- with .Values.extraVolumes }}
+  {{- toYaml . | nindent 2 }}
   {{- end }}
 {{- end }}
 {{- with .Values.nodeSelector }}

@@ -8,10 +8,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "balsa.labels" . | nindent 4 }}
-  {{- with .Values.serviceAccount.annotations }}
-  annotations:
-    {{- include "balsa.texts" . | nindent 4 }}
-  {{- end }}
+  {{- include "balsa.annotationsWith" (list . .Values.serviceAccount.annotations) }}
 ---
 {{- end }}
 # The mark that this cluster was founded: nodes write it, outside of their volumes, so that blank disks never found another
@@ -23,6 +20,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "balsa.labels" . | nindent 4 }}
+  {{- include "balsa.annotations" . }}
 {{- with .Values.security }}
 ---
 # What clients have to trust. The nodes write it.
@@ -33,6 +31,7 @@ metadata:
   namespace: {{ $.Release.Namespace }}
   labels:
     {{- include "balsa.labels" $ | nindent 4 }}
+  {{- include "balsa.annotations" $ }}
 {{- if not .keySecret }}
 ---
 # The cluster key. The first founder writes it, and whoever has a copy writes it again if it is lost.
@@ -43,6 +42,7 @@ metadata:
   namespace: {{ $.Release.Namespace }}
   labels:
     {{- include "balsa.labels" $ | nindent 4 }}
+  {{- include "balsa.annotations" $ }}
 type: Opaque
 {{- end }}
 {{- end }}
@@ -55,6 +55,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "balsa.labels" . | nindent 4 }}
+  {{- include "balsa.annotations" . }}
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -78,6 +79,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "balsa.labels" . | nindent 4 }}
+  {{- include "balsa.annotations" . }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role

@@ -28,7 +28,7 @@ whose flags name the settings that have never passed. */}}
 {{- if and $isNeeded (ne (toString (.Values.upgrade).checkSettings) "false") }}
 {{- $spec := include "balsa.podSpec" . | fromYaml }}
 {{- $node := first $spec.containers }}
-{{- /* The check does not access the backup destination, so it gets neither its credentials nor any volume. */}}
+{{- /* The check does not access the backup destination, so it gets neither its credentials nor its volumes. */}}
 {{- $env := list }}
 {{- range $node.env }}
 {{- if and (eq .name "BALSA_ROLES") (not (include "balsa.hasOwnRoles" $)) }}{{ $_ := set . "value" (include "balsa.roles" $) }}{{ end }}
@@ -39,11 +39,25 @@ whose flags name the settings that have never passed. */}}
 {{- range $node.env }}
 {{- with or (.valueFrom).secretKeyRef (.valueFrom).configMapKeyRef }}{{ $_ := set . "optional" true }}{{ end }}
 {{- end }}
+{{- /* The check reads only one file, that of BALSA_CONFIG. Other extra volumes may not exist yet, or be attached elsewhere. */}}
+{{- $file := "" }}
+{{- range $node.env }}{{ if eq .name "BALSA_CONFIG" }}{{ $file = .value | default "" | clean }}{{ end }}{{ end }}
+{{- $mounts := list }}
+{{- $volumes := list }}
+{{- range $mount := .Values.extraVolumeMounts }}
+{{- if hasPrefix (print (clean .mountPath) "/") (print $file "/") }}
+{{- range $spec.volumes }}
+{{- if eq .name $mount.name }}{{ $mounts = append $mounts $mount }}{{ $volumes = append $volumes . | uniq }}{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- /* A node rejects an unknown flag, but only warns about an unknown variable. Settings that the release already has stay
 variables, so that an old misspelling blocks no other change. */}}
 {{- $arguments := list "pre-stop" }}
 {{- $existing := list }}
-{{- range dig "spec" "template" "spec" "containers" list $live }}{{ range .env }}{{ $existing = append $existing .name }}{{ end }}{{ end }}
+{{- range dig "spec" "template" "spec" "containers" list $live }}
+{{- if eq .name "balsa" }}{{ range .env }}{{ $existing = append $existing .name }}{{ end }}{{ end }}
+{{- end }}
 {{- range $setting, $value := .Values.config }}
 {{- $variable := include "balsa.variable" $setting }}
 {{- if and (include "balsa.text" $value) (or (has $variable $unchecked) (not (has $variable $existing))) }}
@@ -84,4 +98,10 @@ spec:
       resources:
         {{- include "balsa.upgradeResources" . | nindent 8 }}
       {{- pick $node "image" "imagePullPolicy" "env" "securityContext" "terminationMessagePolicy" | toYaml | nindent 6 }}
+  {{- if $mounts }}
+      volumeMounts:
+        {{- toYaml $mounts | nindent 8 }}
+  volumes:
+    {{- toYaml $volumes | nindent 4 }}
+  {{- end }}
 {{- end }}

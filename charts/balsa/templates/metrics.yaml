@@ -9,6 +9,7 @@ metadata:
   namespace: {{ $.Release.Namespace }}
   labels:
     {{- include "balsa.labelsWith" (list $ .labels) | nindent 4 }}
+  {{- include "balsa.annotations" $ }}
 spec:
   # The headless Service: members that are not ready are the ones to look at. Two Services select the Pods; one is scraped.
   selector:
@@ -34,6 +35,7 @@ metadata:
   namespace: {{ $.Release.Namespace }}
   labels:
     {{- include "balsa.labelsWith" (list $ .labels) | nindent 4 }}
+  {{- include "balsa.annotations" $ }}
 spec:
   {{- $.Files.Get "files/alerts.yaml" | nindent 2 }}
 ---
@@ -48,6 +50,7 @@ metadata:
   namespace: {{ $.Release.Namespace }}
   labels:
     {{- include "balsa.labelsWith" (list $ .labels) | nindent 4 }}
+  {{- include "balsa.annotations" $ }}
 data:
   balsa.json: |-
     {{- $.Files.Get "files/dashboard.json" | nindent 4 }}

@@ -7,6 +7,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "balsa.labels" . | nindent 4 }}
+  {{- include "balsa.annotations" . }}
 spec:
   podSelector:
     matchLabels:

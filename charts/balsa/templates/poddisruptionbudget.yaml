@@ -7,6 +7,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "balsa.labels" . | nindent 4 }}
+  {{- include "balsa.annotations" . }}
 spec:
   maxUnavailable: {{ .Values.podDisruptionBudget.maxUnavailable }}
   # Without a leader no Pod is ready, and each that is left may be the one that makes the quorum: then none is evicted.

@@ -15,6 +15,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "balsa.mergeLabels" (list . $labels dict) | nindent 4 }}
+  {{- include "balsa.annotations" . }}
 spec:
   backoffLimit: 1
   template:

@@ -8,6 +8,7 @@ metadata:
   labels:
     {{- include "balsa.labels" . | nindent 4 }}
     balsa.kv/scrape: "true"
+  {{- include "balsa.annotations" . }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -35,10 +36,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "balsa.labelsWith" (list . .Values.service.labels) | nindent 4 }}
-  {{- with .Values.service.annotations }}
-  annotations:
-    {{- include "balsa.texts" . | nindent 4 }}
-  {{- end }}
+  {{- include "balsa.annotationsWith" (list . .Values.service.annotations) }}
 spec:
   type: {{ .Values.service.type }}
   selector:

@@ -1,6 +1,8 @@
 {{- include "balsa.check" . }}
 {{- include "balsa.checkSelector" . }}
 {{- include "balsa.checkVolumes" . }}
+{{- include "balsa.checkClaimAnnotations" . }}
+{{- include "balsa.checkExtras" . }}
 {{- include "balsa.checkAvailability" . }}
 {{- $name := include "balsa.fullname" . }}
 {{- $headless := include "balsa.headless" . }}
@@ -17,6 +19,12 @@ metadata:
     balsa.kv/prefixes: {{ (.Values.security | default dict).prefixes | default dict | toJson | quote }}
     {{- if not (include "balsa.hasOwnRoles" .) }}
     balsa.kv/roles: {{ include "balsa.roles" . | quote }}
+    {{- end }}
+    {{- with .Values.persistence.annotations }}
+    balsa.kv/claim-annotations: {{ keys . | sortAlpha | join "," | quote }}
+    {{- end }}
+    {{- with .Values.commonAnnotations }}
+    {{- include "balsa.texts" . | nindent 4 }}
     {{- end }}
 spec:
   replicas: {{ include "balsa.replicas" . }}
@@ -59,6 +67,10 @@ spec:
         name: data
         labels:
           {{- include "balsa.selector" . | nindent 10 }}
+        {{- with .Values.persistence.annotations }}
+        annotations:
+          {{- include "balsa.texts" . | nindent 10 }}
+        {{- end }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.persistence.storageClass }}

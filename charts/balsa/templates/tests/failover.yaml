@@ -16,6 +16,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "balsa.mergeLabels" (list . (include "balsa.testLabels" .) dict) | nindent 4 }}
+  {{- include "balsa.annotations" . }}
 spec:
   suspend: true
   schedule: "@yearly"

@@ -12,6 +12,8 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/version: 0.7.0
     helm.sh/chart: balsa-0.7.0
+  annotations:
+    example.com/owner: platform
 spec:
   podSelector:
     matchLabels:
@@ -53,6 +55,8 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/version: 0.7.0
     helm.sh/chart: balsa-0.7.0
+  annotations:
+    example.com/owner: platform
 spec:
   maxUnavailable: 2
   # Without a leader no Pod is ready, and each that is left may be the one that makes the quorum: then none is evicted.
@@ -77,6 +81,7 @@ metadata:
     app.kubernetes.io/version: 0.7.0
     helm.sh/chart: balsa-0.7.0
   annotations:
+    example.com/owner: platform
     example.com/role: balsa
 ---
 # Source: balsa/templates/tests/failover.yaml
@@ -89,6 +94,8 @@ metadata:
     app.kubernetes.io/name: balsa
   name: store-failover
   namespace: golden
+  annotations:
+    example.com/owner: platform
 ---
 # Source: balsa/templates/access.yaml
 # The cluster key. The first founder writes it, and whoever has a copy writes it again if it is lost.
@@ -104,6 +111,8 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/version: 0.7.0
     helm.sh/chart: balsa-0.7.0
+  annotations:
+    example.com/owner: platform
 type: Opaque
 ---
 # Source: balsa/templates/access.yaml
@@ -121,6 +130,8 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/version: 0.7.0
     helm.sh/chart: balsa-0.7.0
+  annotations:
+    example.com/owner: platform
 ---
 # Source: balsa/templates/access.yaml
 # What clients have to trust. The nodes write it.
@@ -136,6 +147,8 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/version: 0.7.0
     helm.sh/chart: balsa-0.7.0
+  annotations:
+    example.com/owner: platform
 ---
 # Source: balsa/templates/metrics.yaml
 apiVersion: v1
@@ -151,6 +164,8 @@ metadata:
     app.kubernetes.io/version: 0.7.0
     grafana_dashboard: "1"
     helm.sh/chart: balsa-0.7.0
+  annotations:
+    example.com/owner: platform
 data:
   balsa.json: |-
     <files/dashboard.json>
@@ -169,6 +184,8 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/version: 0.7.0
     helm.sh/chart: balsa-0.7.0
+  annotations:
+    example.com/owner: platform
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -193,6 +210,8 @@ metadata:
     app.kubernetes.io/name: balsa
   name: store-failover
   namespace: golden
+  annotations:
+    example.com/owner: platform
 rules:
   - apiGroups: [apps]
     resources: [statefulsets]
@@ -216,6 +235,8 @@ metadata:
     app.kubernetes.io/name: balsa
     app.kubernetes.io/version: 0.7.0
     helm.sh/chart: balsa-0.7.0
+  annotations:
+    example.com/owner: platform
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -235,6 +256,8 @@ metadata:
     app.kubernetes.io/name: balsa
   name: store-failover
   namespace: golden
+  annotations:
+    example.com/owner: platform
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -259,6 +282,8 @@ metadata:
     app.kubernetes.io/version: 0.7.0
     helm.sh/chart: balsa-0.7.0
     balsa.kv/scrape: "true"
+  annotations:
+    example.com/owner: platform
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -291,6 +316,7 @@ metadata:
     helm.sh/chart: balsa-0.7.0
   annotations:
     example.com/internal: "true"
+    example.com/owner: platform
 spec:
   type: LoadBalancer
   selector:
@@ -320,6 +346,8 @@ metadata:
     balsa.kv/replica-count: "5"
     balsa.kv/prefixes: "{}"
     balsa.kv/roles: "{}"
+    balsa.kv/claim-annotations: "example.com/snapshots"
+    example.com/owner: platform
 spec:
   replicas: 5
   serviceName: store-headless
@@ -347,7 +375,7 @@ spec:
         team: platform
       annotations:
         kubectl.kubernetes.io/default-container: balsa
-        balsa.kv/template-hash: "16a6f540d7acf901"
+        balsa.kv/template-hash: "0105e899082e1084"
         balsa.kv/follows-roles: "true"
         example.com/note: "yes"
     spec:
@@ -513,6 +541,25 @@ spec:
               readOnly: true
             - name: backups
               mountPath: /backups
+            - mountPath: /tmp
+              name: scratch
+        - env:
+          - name: PORT
+            value: "9100"
+          image: registry.example/agent:1.0
+          name: agent
+          ports:
+          - containerPort: 9100
+            name: agent
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+          volumeMounts:
+          - mountPath: /data
+            name: data
+            readOnly: true
       volumes:
         - name: backup-key
           secret:
@@ -536,6 +583,8 @@ spec:
               - configMap:
                   name: "kv-clients"
                   items: [{key: ca.crt, path: ca.crt}]
+        - emptyDir: {}
+          name: scratch
       nodeSelector:
         disk: nvme
       affinity:
@@ -585,6 +634,8 @@ spec:
           app.kubernetes.io/name: balsa
           app.kubernetes.io/instance: balsa
           app.kubernetes.io/component: node
+        annotations:
+          example.com/snapshots: "7"
       spec:
         accessModes: [ReadWriteOnce]
         storageClassName: "fast"
@@ -603,6 +654,8 @@ metadata:
     app.kubernetes.io/component: failover-test
     app.kubernetes.io/instance: balsa
     app.kubernetes.io/name: balsa
+  annotations:
+    example.com/owner: platform
 spec:
   suspend: true
   schedule: "@yearly"
@@ -681,6 +734,8 @@ metadata:
     app.kubernetes.io/version: 0.7.0
     helm.sh/chart: balsa-0.7.0
     release: prometheus
+  annotations:
+    example.com/owner: platform
 spec:
   <files/alerts.yaml>
 ---
@@ -698,6 +753,8 @@ metadata:
     app.kubernetes.io/version: 0.7.0
     helm.sh/chart: balsa-0.7.0
     release: prometheus
+  annotations:
+    example.com/owner: platform
 spec:
   # The headless Service: members that are not ready are the ones to look at. Two Services select the Pods; one is scraped.
   selector:

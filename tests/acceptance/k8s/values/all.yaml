@@ -6,7 +6,17 @@ imagePullSecrets: [{name: pull}]
 fullnameOverride: store
 config: {log_format: text, election_timeout_ms: 1000, value_bytes_max: 2097152}
 extraEnv: [{name: RUST_BACKTRACE, value: "1"}]
-persistence: {size: 100Gi, storageClass: fast, whenDeleted: Delete}
+extraVolumes: [{name: scratch, emptyDir: {}}]
+extraVolumeMounts: [{name: scratch, mountPath: /tmp}]
+sidecars:
+  - name: agent
+    image: registry.example/agent:1.0
+    env: [{name: PORT, value: 9100}]
+    ports: [{name: agent, containerPort: 9100}]
+    volumeMounts: [{name: data, mountPath: /data, readOnly: true}]
+    securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+commonAnnotations: {example.com/owner: platform}
+persistence: {size: 100Gi, storageClass: fast, whenDeleted: Delete, annotations: {example.com/snapshots: 7}}
 service: {type: LoadBalancer, port: 80, annotations: {example.com/internal: "true"}}
 serviceAccount: {annotations: {example.com/role: balsa}}
 networkPolicy:
