@@ -50,7 +50,7 @@ class Release:
 
             command = ["helm", "template", "balsa", chart, "--namespace=ns", "--show-only=templates/output.yaml"]
             command += [*arguments, "--values=-"]
-            result = subprocess.run(command, input=json.dumps(values), capture_output=True, text=True)
+            result = subprocess.run(command, input=json.dumps(values), capture_output=True, text=True, check=False)
 
         if result.returncode != 0:
             raise Rejected(result.stderr)
