@@ -88,6 +88,12 @@ impl Range {
         self.with("revision", revision.to_string())
     }
 
+    /// Continues an earlier read after the page that returned `cursor`, at that page's revision. The bounds
+    /// and the order must be the same. This lets a web service hand the cursor to its own client.
+    pub fn cursor(self, cursor: impl Into<String>) -> Range {
+        self.with("cursor", cursor)
+    }
+
     /// Reads the contacted node's local state without a quorum. This is faster, but values may be out of
     /// date.
     pub fn stale(self) -> Range {
@@ -133,10 +139,9 @@ impl Range {
     /// Fetches the page at the cursor, with the query parameters `extra` in addition to the range's own.
     async fn fetch<T: DeserializeOwned>(&mut self, extra: &[(&'static str, String)]) -> Result<T, ReadError> {
         let cursor = self.cursor.iter().map(|cursor| ("cursor", cursor.clone()));
-        // The pagination cursor already encodes the revision, so requests for later pages omit the `revision`
-        // parameter.
-        let query =
-            self.query.iter().filter(|(name, _)| self.cursor.is_none() || *name != "revision").cloned();
+        // The cursor of a later page encodes the revision, and replaces the cursor that the read began with.
+        let is_replaced = |name: &str| self.cursor.is_some() && matches!(name, "revision" | "cursor");
+        let query = self.query.iter().filter(|(name, _)| !is_replaced(name)).cloned();
         let target = target("/v1/kv", query.chain(cursor).chain(extra.iter().cloned()));
 
         let request = plain(Method::GET, target, Retry::Idempotent);

@@ -2,6 +2,8 @@
 
 use crate::command::{KEYS_ONLY, READ, REVISION, balsa, forbidden, item, node, ok, page, rejection};
 use crate::server::Stub;
+use crate::{LONG, client};
+use balsa_client::ExactlyOnce;
 use balsa_client::wire::bulk::FEATURE_LEVEL;
 use balsa_client::wire::problem::Code;
 use serde_json::json;
@@ -32,6 +34,17 @@ async fn a_range_reads_only_the_pages_that_its_limit_needs() {
         assert_eq!(done.stdout.lines().count(), lines, "{done:?}");
         assert_eq!(parameters(&stub, "limit"), page_limits);
     }
+}
+
+#[tokio::test]
+async fn a_range_begins_at_a_given_cursor_and_then_follows_its_own() {
+    let first = ok(json!({ "items": [item("b", "1")], "more": true, "cursor": "b", "revision": REVISION }));
+    let stub = node(FEATURE_LEVEL).await;
+    stub.route(READ, [first, page(&[item("c", "1")])]);
+
+    let client = client(&[stub.address()], LONG, ExactlyOnce::IdempotencyKey);
+    assert_eq!(client.range().cursor("a").await.unwrap().len(), 2);
+    assert_eq!(parameters(&stub, "cursor"), ["a", "b"]);
 }
 
 #[tokio::test]

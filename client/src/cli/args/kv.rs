@@ -1,4 +1,4 @@
-//! Arguments of the key-value commands: `get`, `put`, `delete`, `range` and `watch`.
+//! Arguments of the key-value commands: `get`, `put`, `delete`, `range`, `delete-prefix` and `watch`.
 
 use super::duration::duration;
 use balsa_wire::time::Moment;
@@ -173,6 +173,22 @@ pub struct RangeArgs {
     pub stale: bool,
 }
 
+/// Arguments of `balsa delete-prefix`.
+#[derive(Clone, Debug, ClapArgs)]
+pub struct DeletePrefixArgs {
+    /// Prefix of the keys to delete; it must not be empty
+    pub prefix: String,
+    /// Delete only from this key on (inclusive); it must have the prefix, and needs --end
+    #[arg(long, value_name = "KEY", requires = "end")]
+    pub start: Option<String>,
+    /// Delete only the keys before this key (exclusive); it must have the prefix
+    #[arg(long, value_name = "KEY")]
+    pub end: Option<String>,
+    /// Only show which keys would be deleted
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
 /// Arguments of `balsa watch`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct WatchArgs {
@@ -188,6 +204,9 @@ pub struct WatchArgs {
     /// Replay changes starting at this revision [default: only new changes]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub from: Option<u64>,
+    /// Stop after the changes of this revision
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
+    pub until: Option<u64>,
     /// Print only changes of this kind
     #[arg(long, value_enum)]
     pub events: Option<Events>,

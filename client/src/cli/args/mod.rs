@@ -23,7 +23,9 @@ pub(super) use context::ContextCommand;
 pub(super) use duration::FOREVER;
 #[cfg(test)]
 pub(super) use groups::GROUPS;
-pub(super) use kv::{Condition, DeleteArgs, Events, GetArgs, PutArgs, RangeArgs, WatchArgs};
+pub(super) use kv::{
+    Condition, DeleteArgs, DeletePrefixArgs, Events, GetArgs, PutArgs, RangeArgs, WatchArgs,
+};
 pub(super) use leases::{ElectArgs, HolderArgs, LeaseCommand, LockArgs};
 pub(super) use load::{BenchArgs, FailoverArgs, LoadArgs};
 pub(super) use parse::WARNINGS;
@@ -162,7 +164,7 @@ impl Command {
             Command::Apply(_)
                 | Command::Import(_)
                 | Command::Undo(_)
-                | Command::DeletePrefix { .. }
+                | Command::DeletePrefix(_)
                 | Command::Clear { .. }
                 | Command::Compact { .. }
                 | Command::FeatureLevel { .. }
@@ -394,13 +396,7 @@ In a pipe, `balsa get` prints JSON, and `balsa get --exact` prints a string exac
     /// Print a range of keys with their values, in key order
     Range(RangeArgs),
     /// Delete all keys with a prefix, in batches
-    DeletePrefix {
-        /// Prefix of the keys to delete; it must not be empty
-        prefix: String,
-        /// Only show which keys would be deleted
-        #[arg(long)]
-        dry_run: bool,
-    },
+    DeletePrefix(DeletePrefixArgs),
     /// Run a transaction from a JSON file
     #[command(after_help = "\
 The file has the same format as the body of POST /v1/txn (see docs/using/http-api.md):

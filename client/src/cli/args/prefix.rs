@@ -85,7 +85,7 @@ fn prefix_warnings(command: &str, matches: &ArgMatches) -> Vec<String> {
 fn key_warnings(command: &str, matches: &ArgMatches) -> Vec<String> {
     let (noun, arguments): (&str, &[&str]) = match command {
         "lock" | "elect" | "unlock" => ("lock", &["name"]),
-        "range" => ("key", &["start", "end"]),
+        "range" | "delete-prefix" => ("key", &["start", "end"]),
         "sync" if matches.get_flag("raw") => ("key", &["prefix"]),
         "watch" if matches.get_flag("recursive") => return Vec::new(),
         _ => ("key", &["key", "keys"]),
@@ -141,6 +141,7 @@ mod tests {
             ("watch s/*", 1),
             ("watch -r s/*", 1),
             ("range --keys --start s/*", 1),
+            ("delete-prefix s/ --end s/*", 1),
             ("unlock s/*", 1),
             ("sync s/* file", 1),
             ("sync s/* file --raw", 1),

@@ -25,6 +25,9 @@ pub struct LsArgs {
     /// End each entry with a NUL byte instead of a newline, because keys may contain newlines
     #[arg(short = '0', long)]
     pub null: bool,
+    /// Read the contacted node's local state without a quorum: faster, but values may be out of date
+    #[arg(long)]
+    pub stale: bool,
 }
 
 /// Arguments of `balsa history`.

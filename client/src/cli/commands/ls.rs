@@ -30,6 +30,9 @@ async fn list(
     if let Some(revision) = revision {
         request = request.revision(revision);
     }
+    if args.stale {
+        request = request.stale();
+    }
 
     let is_empty = if args.recursive {
         print_keys(output, request, end).await?

@@ -145,9 +145,7 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
         }
         Command::Unlock { name } => lock_admin::unlock(&client()?, output, &name).await?,
         Command::Complete { words } => complete::names(&client()?, output, &words).await,
-        Command::DeletePrefix { prefix, dry_run } => {
-            range::delete_prefix(&client()?, output, prefix, dry_run).await?;
-        }
+        Command::DeletePrefix(args) => range::delete_prefix(&client()?, output, args).await?,
         Command::Clear { yes: true } => range::clear(&client()?, output).await?,
         Command::Clear { yes: false } => {
             let why = "this deletes every key in the cluster; add --yes to confirm";

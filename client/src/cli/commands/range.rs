@@ -1,12 +1,12 @@
 //! `balsa range`, `balsa clear` and `balsa delete-prefix`.
 
-use crate::Client;
-use crate::cli::args::RangeArgs;
+use crate::cli::args::{DeletePrefixArgs, RangeArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 use crate::cli::output::hints::UndoHint;
 use crate::cli::process::signals::Signals;
 use crate::cli::requests::{kept_history, revisions, undo_space};
+use crate::{Client, DeleteRange, Range};
 use balsa_wire::problem::Outcome;
 use balsa_wire::revisions::Revisions;
 use balsa_wire::txn::RangeDeletion;
@@ -84,26 +84,38 @@ pub(super) async fn clear(client: &Client, output: &Output) -> Result<(), CliErr
     Ok(())
 }
 
-/// Deletes all keys with a prefix. With `dry_run`, only counts them and lists the first few.
+/// Deletes the keys with a prefix, or those of them between two bounds. A dry run only counts them and lists
+/// the first few.
 pub(super) async fn delete_prefix(
     client: &Client,
     output: &Output,
-    prefix: String,
-    dry_run: bool,
+    args: DeletePrefixArgs,
 ) -> Result<(), CliError> {
+    let DeletePrefixArgs { prefix, start, end, dry_run } = args;
     if prefix.is_empty() {
         return Err(CliError::Usage("the prefix is empty; to delete every key, use `balsa clear`".into()));
     }
-    undo_space::warn_about_deletion(client, output, &prefix).await;
+    let start = start.unwrap_or_else(|| prefix.clone());
+    let (keys, deletion) = match &end {
+        Some(end) => {
+            check_bounds(&prefix, &start, end)?;
+            (client.range().start(&start).end(end), client.delete_range(&start, end))
+        }
+        None => {
+            // Only a whole prefix can be measured.
+            undo_space::warn_about_deletion(client, output, &prefix).await;
+            (client.range().prefix(&prefix), client.delete_prefix(&prefix))
+        }
+    };
 
     if dry_run {
-        return preview_deletion(client, output, &prefix).await;
+        return preview_deletion(output, keys).await;
     }
 
     let undo = UndoHint::new(client, output, &prefix);
-    let done = delete_batches(client, &prefix, undo).await?;
+    let done = delete_batches(deletion, undo).await?;
     output.range_deleted(&done);
-    if done.deleted == 0 {
+    if done.deleted == 0 && end.is_none() {
         output.no_key_with(&prefix);
     }
 
@@ -114,9 +126,22 @@ pub(super) async fn delete_prefix(
     Ok(())
 }
 
-async fn preview_deletion(client: &Client, output: &Output, prefix: &str) -> Result<(), CliError> {
-    let count = client.range().prefix(prefix).count().await?;
-    let first_page = client.range().prefix(prefix).keys_only().limit(PREVIEW_KEYS).page().await?;
+/// Rejects bounds that are out of order, or that could reach keys without the prefix.
+fn check_bounds(prefix: &str, start: &str, end: &str) -> Result<(), CliError> {
+    if let Some(bound) = [start, end].into_iter().find(|bound| !bound.starts_with(prefix)) {
+        let why = format!("--start and --end take whole keys, but `{bound}` lacks the prefix `{prefix}`");
+        return Err(CliError::Usage(why));
+    }
+    if start >= end {
+        let why = format!("no key can be in this range; --end must sort after `{start}`");
+        return Err(CliError::Usage(why));
+    }
+    Ok(())
+}
+
+async fn preview_deletion(output: &Output, keys: Range) -> Result<(), CliError> {
+    let count = keys.clone().count().await?;
+    let first_page = keys.keys_only().limit(PREVIEW_KEYS).page().await?;
 
     let shown = first_page.map(|page| page.items).unwrap_or_default();
     output.items(&shown, true, "\n");
@@ -125,14 +150,9 @@ async fn preview_deletion(client: &Client, output: &Output, prefix: &str) -> Res
     Ok(())
 }
 
-/// Deletes a prefix batch by batch. A signal stops the deletion after the current batch, so that its undo is
+/// Deletes a range batch by batch. A signal stops the deletion after the current batch, so that its undo is
 /// exact.
-async fn delete_batches(
-    client: &Client,
-    prefix: &str,
-    undo: UndoHint<'_>,
-) -> Result<RangeDeletion, CliError> {
-    let request = client.delete_prefix(prefix);
+async fn delete_batches(request: DeleteRange, undo: UndoHint<'_>) -> Result<RangeDeletion, CliError> {
     let mut signals = Signals::for_shutdown()?;
     let mut total = RangeDeletion::default();
     loop {

@@ -21,7 +21,7 @@ pub(super) enum Line<'a> {
     Progress { revision: u64 },
 }
 
-/// Prints changes until the watch fails or `--count` is reached.
+/// Prints changes until the watch fails, or `--count` or `--until` is reached.
 pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Result<(), CliError> {
     if let Some(key) = args.key.as_ref().filter(|key| key.ends_with(DELIMITER) && !args.recursive) {
         output.note(&format!(
@@ -37,6 +37,9 @@ pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Re
     };
     if let Some(revision) = args.from {
         watch = watch.from(revision);
+    }
+    if let Some(revision) = args.until {
+        watch = watch.until(revision);
     }
     watch = match args.events {
         Some(Events::Put) => watch.puts(),
@@ -72,6 +75,13 @@ pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Re
         left -= u64::from(!matches!(event, WatchEvent::Progress { .. }));
         if !output.line(&output.render(&line(&event), || text(output, &event))) {
             break; // standard output is closed
+        }
+
+        // A revision can have several changes, so only a progress event shows that it is complete.
+        if let WatchEvent::Progress { revision } = event
+            && args.until.is_some_and(|until| revision >= until)
+        {
+            break;
         }
     }
     Ok(())
