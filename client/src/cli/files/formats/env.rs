@@ -18,7 +18,8 @@ const UNEXPANDED: &str = "variables such as ${NAME} are stored unexpanded; repla
 const HASH: &str = "stored whole, but Node ends this value at the #; put it in single quotes, or in double \
                     quotes if it has an apostrophe";
 const BACKTICKS: &str = "stored with its backticks, which Node reads as quotes; replace them with single \
-                         quotes, or put single quotes around them to keep them";
+                         quotes, or with double quotes if it has an apostrophe; to keep them, put quotes \
+                         around them";
 const ESCAPE: &str = "dotenv libraries disagree about \\t and \\r, which are stored as a tab and as typed; \
                       write the character itself, or use single quotes to keep the backslash";
 

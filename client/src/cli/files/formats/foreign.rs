@@ -13,7 +13,9 @@ use std::collections::BTreeMap;
 /// Stands for a lease or session of another store, whose ID means nothing here.
 const FOREIGN_LEASE: u64 = u64::MAX;
 
-const UNENCODED_ADVICE: &str = "if the file's values are not encoded, convert it with `jq from_entries`";
+// The filter keeps a folder's marker an empty string, where `from_entries` alone would make it null.
+const UNENCODED_ADVICE: &str = "encode it with `printf %s VALUE | base64`, or, if no value in the file is \
+                                encoded, convert the file with `jq 'from_entries | (.[] | nulls) = \"\"'`";
 const FLAGS: &str = "imported without Consul's flags, which Balsa cannot store";
 const NO_VALUE: &str = "stored empty, because the entry has no field `value`";
 const NOT_TEXT: &str = "decoded from base64 to bytes that are not text; if the file has the value itself, \
@@ -89,11 +91,21 @@ pub(super) fn reject_envelope(object: &str, format: &str) -> anyhow::Result<()> 
 
 fn consul(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<Item>> {
     let entries: Vec<ConsulEntry> = serde_json::from_str(text).map_err(|error| {
-        let has_other_types = error.is_data() && looks_like_consul(text);
-        let advice = if has_other_types { format!("; {UNENCODED_ADVICE}") } else { String::new() };
+        let advice = if looks_like_consul(text) && has_typed_value(text) {
+            format!("; a value is not a string, so {UNENCODED_ADVICE}")
+        } else {
+            String::new()
+        };
         anyhow!("this JSON array is not the output of `consul kv export`: {error}{advice}")
     })?;
     entries.into_iter().map(|entry| consul_item(entry, warnings)).collect()
+}
+
+/// Returns whether an entry of a JSON array has a value that is neither a string nor null.
+fn has_typed_value(text: &str) -> bool {
+    let entries: Vec<Fields<'_>> = serde_json::from_str(text).unwrap_or_default();
+    let mut values = entries.iter().filter_map(|entry| entry.get("value").or_else(|| entry.get("Value")));
+    values.any(|value| serde_json::from_str::<Option<String>>(value.get()).is_err())
 }
 
 /// Decodes an entry as `consul kv import` does, and warns about the mistakes of files that are written by

@@ -66,9 +66,9 @@ fn a_file_that_would_be_misread_is_rejected_with_the_reason() {
         ("-", r#"{"key":"a","revision":1,"create_revision":1,"version":1}"#, "no value"),
         ("-", r#"{"key":"a","value":1,"content_type":"a/b","revision":1}"#, "must be a string"),
         ("-", r#"{"key":"a","key_base64":"/w==","value":1,"revision":1}"#, "key_base64"),
-        ("a.json", r#"[{"key":"a","value":"true"}]"#, "jq from_entries"),
-        ("a.json", r#"[{"key":"a","value":"a b"}]"#, "jq from_entries"),
-        ("a.json", r#"[{"key":"a","flags":0,"value":80}]"#, "jq from_entries"),
+        ("a.json", r#"[{"key":"a","value":"true"}]"#, "from_entries"),
+        ("a.json", r#"[{"key":"a","value":"a b"}]"#, "from_entries"),
+        ("a.json", r#"[{"key":"a","flags":0,"value":80}]"#, "from_entries"),
         ("a.json", r#"[{"key":"a","label":"YQ=="}]"#, "no field `value`"),
         ("a.json", r#"[{"key":"a","flags":0,"value":"YQ=="},]"#, "trailing comma"),
         ("-", r#"[{"key":"a","flags":0,"value":"?"}]"#, "base64"),
@@ -172,6 +172,7 @@ fn following_a_warning_about_an_env_file_gives_the_intended_value() {
         ("80 ##web", "space after the #", "80 ## web", "80"),
         ("it's#1", "double quotes if it has an apostrophe", "\"it's#1\"", "it's#1"),
         ("`a b`", "replace them with single quotes", "'a b'", "a b"),
+        ("`it's`", "double quotes if it has an apostrophe", "\"it's\"", "it's"),
         (r#""a\tb""#, "the character itself", "\"a\tb\"", "a\tb"),
         (r#""C:\run""#, "single quotes to keep the backslash", r"'C:\run'", r"C:\run"),
         ("\"${NAME}\"", "replace them with their values", "\"Shop\"", "Shop"),
@@ -199,6 +200,14 @@ fn the_mistakes_in_a_handwritten_consul_export_get_a_warning() {
 
     let clean = r#"[{"key":"a/"},{"key":"b","flags":0,"value":null},{"key":"c","value":"YQpiCg=="}]"#;
     assert_eq!(problems("a.json", clean), "");
+}
+
+#[test]
+fn a_consul_export_with_encoded_values_gets_no_advice_to_convert_it() {
+    for entry in [r#"{"key":"a","flags":"0","value":"YQ=="}"#, r#"{"key":"a"},{"value":"YQ=="}"#] {
+        let error = parse(&format!("[{entry}]"), Path::new("a.json"), None).err().unwrap();
+        assert!(!error.to_string().contains("from_entries"), "{error}");
+    }
 }
 
 #[test]
