@@ -121,7 +121,7 @@ enum Suite {
     BenchSecure(suites::bench_secure::Arguments),
     /// Compares nodes with and without client threads. Quick: one round.
     BenchThreads,
-    /// Measures steady renewals and failovers beside etcd, and HTTP beside Consul. Quick: one round.
+    /// Measures steady renewals and failovers beside etcd. Quick: one round.
     BenchEveryday,
     /// Runs one of the security tests. `tests/run security` runs all of them.
     Security(suites::security::Arguments),

@@ -1,8 +1,6 @@
-//! The benchmark `bench-everyday`: steady lease renewals and failovers beside etcd, and plain HTTP beside
-//! Consul.
+//! The benchmark `bench-everyday`: steady lease renewals and failovers beside etcd.
 
 use super::kubernetes_load::client::Client;
-use crate::support::consul::Consul;
 use crate::support::etcd::{self, Etcd};
 use crate::support::manual;
 use crate::support::servers::Servers;
@@ -11,7 +9,6 @@ use balsa_client::bench::median;
 use balsa_harness::cluster::{Cluster, OWN_ADDRESS, WAIT_TIMEOUT};
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
 use balsa_harness::gateway::call;
-use balsa_harness::http::{Connection, Request};
 use balsa_harness::{disk, process};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
@@ -22,8 +19,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 const RENEWING_CLIENTS: u32 = 300;
 const RENEWAL_SECONDS: u32 = 9;
-const HTTP_CLIENTS: usize = 63;
-const HTTP_ROUNDS: usize = 200;
 /// The timeout of each attempt to write during a failover.
 const ATTEMPT: Duration = Duration::from_millis(50);
 
@@ -31,16 +26,14 @@ const ATTEMPT: Duration = Duration::from_millis(50);
 enum Workload {
     Renewals { per_second: u32 },
     Failover(Signal),
-    Http,
 }
 
 /// Each row's name, unit and workload.
-const ROWS: [(&str, &str, Workload); 5] = [
+const ROWS: [(&str, &str, Workload); 4] = [
     ("CPU time per renewal, at 1,000 a second", "µs", Workload::Renewals { per_second: 1_000 }),
     ("CPU time per renewal, at 100 a second", "µs", Workload::Renewals { per_second: 100 }),
     ("time without writes after the leader is killed", "ms", Workload::Failover(Signal::KILL)),
     ("time without writes after the leader freezes", "ms", Workload::Failover(Signal::STOP)),
-    ("CPU time of a put and a get over HTTP", "µs", Workload::Http),
 ];
 
 /// Runs the benchmark, with a new cluster for each measurement.
@@ -48,29 +41,17 @@ pub(crate) async fn run(quick: bool) -> Outcome<String> {
     disk::require_real()?;
     let etcd = etcd::find().ok_or_else(|| Failure("no etcd to compare with: set BALSA_ETCD".to_owned()))?;
     let (rounds, mut rows) =
-        (if quick { 1 } else { 3 }, vec!["measurement | Balsa | peer | ratio".to_owned()]);
+        (if quick { 1 } else { 3 }, vec!["measurement | Balsa | etcd | ratio".to_owned()]);
     for (name, unit, workload) in ROWS {
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for _ in 0..rounds {
             ours.push(workload.on_balsa().await?);
-            theirs.push(match workload {
-                Workload::Renewals { per_second } => {
-                    renewals(&Servers::of_etcd(&Etcd::start(&etcd, 3).await?), per_second).await?
-                }
-                Workload::Failover(signal) => {
-                    failover(&Servers::of_etcd(&Etcd::start(&etcd, 3).await?), signal).await?
-                }
-                Workload::Http => {
-                    let consul = Consul::start().await?;
-                    http(&consul.addresses, &consul.pids(), "?consistent").await?
-                }
-            });
+            theirs.push(workload.measure(&Servers::of_etcd(&Etcd::start(&etcd, 3).await?)).await?);
         }
-        let peer = if matches!(workload, Workload::Http) { "Consul" } else { "etcd" };
         let (ours, theirs) = (median(ours.into_iter()), median(theirs.into_iter()));
         let ratio = ours / theirs;
         let ratio = if ratio < 0.01 { "< 0.01".to_owned() } else { format!("{ratio:.2}") };
-        rows.push(format!("{name} | {ours:.0} {unit} | {peer}: {theirs:.0} {unit} | {ratio}"));
+        rows.push(format!("{name} | {ours:.0} {unit} | {theirs:.0} {unit} | {ratio}"));
     }
     manual::publish("bench-everyday", rounds, &rows)?;
     Ok("no failed request".to_owned())
@@ -80,10 +61,13 @@ impl Workload {
     async fn on_balsa(self) -> Outcome<f64> {
         let mut cluster = Cluster::start(3, &["--etcd-listen", OWN_ADDRESS]).await?;
         let servers = Servers::of_balsa(&mut cluster);
+        self.measure(&servers).await
+    }
+
+    async fn measure(self, servers: &Servers) -> Outcome<f64> {
         match self {
-            Workload::Renewals { per_second } => renewals(&servers, per_second).await,
-            Workload::Failover(signal) => failover(&servers, signal).await,
-            Workload::Http => http(&cluster.addresses(), &servers.pids, "").await,
+            Workload::Renewals { per_second } => renewals(servers, per_second).await,
+            Workload::Failover(signal) => failover(servers, signal).await,
         }
     }
 }
@@ -120,27 +104,6 @@ async fn failover(servers: &Servers, signal: Signal) -> Outcome<f64> {
         ensure(start.elapsed() < WAIT_TIMEOUT, || format!("{} does not fail over", servers.name))?;
     }
     Ok(start.elapsed().as_secs_f64() * 1e3)
-}
-
-/// Returns the servers' CPU time for a put and a linearizable get of 256 bytes, in µs.
-async fn http(addresses: &[String], pids: &[u32], read_query: &str) -> Outcome<f64> {
-    let value = "x".repeat(256);
-    let client = async |nth: usize| {
-        let (mut connection, path) =
-            (Connection::new(&addresses[nth % addresses.len()]), format!("/v1/kv/{nth}"));
-        let put = Request { headers: &[("content-type", "text/plain")], ..Request::put(&path, &value) };
-        for request in [put, Request::get(&format!("{path}{read_query}"))] {
-            for _ in 0..HTTP_ROUNDS {
-                connection
-                    .send(request, WAIT_TIMEOUT)
-                    .await
-                    .context("send a request")?
-                    .ensure_success("a request")?;
-            }
-        }
-        Ok(())
-    };
-    Ok(cpu_us(pids, try_join_all((0..HTTP_CLIENTS).map(client))).await? / (HTTP_CLIENTS * HTTP_ROUNDS) as f64)
 }
 
 async fn cpu_us<T>(pids: &[u32], work: impl Future<Output = Outcome<T>>) -> Outcome<f64> {

@@ -1,7 +1,6 @@
 //! Helpers that only the acceptance suites use.
 
 pub(crate) mod connections;
-pub(crate) mod consul;
 pub(crate) mod etcd;
 pub(crate) mod fdatasync;
 pub(crate) mod manual;
