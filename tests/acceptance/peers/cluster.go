@@ -68,10 +68,10 @@ func newDirectory() (string, error) {
 	return os.MkdirTemp(parent, "run-")
 }
 
-// launch starts the next member, whose working directory is its own and holds the given files.
+// launch starts the next member in a working directory of its own, which holds the directory `data` and the given files.
 func (c *cluster) launch(ctx context.Context, files map[string]string, program string, arguments ...string) error {
 	directory := filepath.Join(c.directory, strconv.Itoa(len(c.members)))
-	if err := os.Mkdir(directory, 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Join(directory, "data"), 0o755); err != nil {
 		return err
 	}
 	for name, content := range files {

@@ -22,7 +22,7 @@ initLimit=10
 syncLimit=5
 maxClientCnxns=0
 admin.enableServer=false
-dataDir=.
+dataDir=./data
 `
 
 func startZooKeeper(ctx context.Context, c *cluster) error {
@@ -39,8 +39,9 @@ func startZooKeeper(ctx context.Context, c *cluster) error {
 	}
 	for id := range memberCount {
 		// The heap limit is that of ZooKeeper's start script.
-		err := c.launch(ctx, map[string]string{"zoo.cfg": config, "myid": strconv.Itoa(id)},
-			"java", "-Xmx1000m", "-cp", filepath.Join(jars, "*"), "org.apache.zookeeper.server.quorum.QuorumPeerMain", "zoo.cfg")
+		err := c.launch(ctx, map[string]string{"zoo.cfg": config, "data/myid": strconv.Itoa(id)},
+			"java", "-Xmx1000m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", filepath.Join(jars, "*"),
+			"org.apache.zookeeper.server.quorum.QuorumPeerMain", "./zoo.cfg")
 		if err != nil {
 			return err
 		}
