@@ -32,11 +32,11 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           cache-on-failure: true
-      - uses: mamba-org/setup-micromamba@v2 # installs mdBook and cargo-deny
+      - uses: mamba-org/setup-micromamba@v3 # installs mdBook and cargo-deny
         with:
           init-shell: none
       # .ci/provide installs cargo-deny into a directory that rust-cache does not keep.
-      - uses: actions/cache/restore@v4
+      - uses: actions/cache/restore@v5
         id: cargo-deny
         with:
           path: target/cargo-deny
@@ -49,7 +49,7 @@ jobs:
       - name: Make the caches readable
         if: always()
         run: sudo chown -R "$USER" . ~/.cargo
-      - uses: actions/cache/save@v4
+      - uses: actions/cache/save@v5
         if: always() && steps.cargo-deny.outputs.cache-hit != 'true' && hashFiles('target/cargo-deny/bin/cargo-deny') != ''
         with:
           path: target/cargo-deny
@@ -99,7 +99,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # a release is built from its commit
-      - uses: actions/cache/restore@v4
+      - uses: actions/cache/restore@v5
         id: cache
         with:
           path: target/released/${{ matrix.version }}
@@ -109,7 +109,7 @@ jobs:
         run: |
           rustup toolchain install "$TOOLCHAIN" --profile minimal && rustup default "$TOOLCHAIN"
           tests/released/build --only "$VERSION"
-      - uses: actions/cache/save@v4
+      - uses: actions/cache/save@v5
         if: steps.cache.outputs.cache-hit != 'true'
         with:
           path: target/released/${{ matrix.version }}
@@ -134,7 +134,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           cache-on-failure: true
-      - uses: mamba-org/setup-micromamba@v2 # installs Traefik for config-flow
+      - uses: mamba-org/setup-micromamba@v3 # installs Traefik for config-flow
         with:
           init-shell: none
       - uses: actions/download-artifact@v8
