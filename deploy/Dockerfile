@@ -1,4 +1,4 @@
-# Balsa's image, which contains only static binaries. Build it in the repository's root:
+# Balsa's image, which contains only static binaries and their licences. Build it in the repository's root:
 #   docker build -f deploy/Dockerfile -t balsa:0.7.0 .
 # Add `--build-arg PROFILE=quick` for a much quicker build with less optimization.
 # On Linux, deploy/build-image builds the same image without Docker.
@@ -26,6 +26,7 @@ RUN deploy/build-static --profile "$PROFILE" /unused
 COPY . .
 # Cargo compares modification times, and the sources may be older than the empty crates that it has compiled.
 RUN find . -name '*.rs' -exec touch {} + && deploy/build-static --profile "$PROFILE" /out
+RUN deploy/notices /out/licenses
 RUN mkdir /empty
 
 FROM scratch

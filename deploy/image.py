@@ -1,16 +1,17 @@
 """Writes an image FROM scratch as a docker-archive tar: python3 image.py BINARIES TAG VERSION OUT [NAME=VALUE...].
 
-It has a single layer with the programs and an empty data directory: no shell, no users, no libraries. Nothing in it depends on when or where it was
-built. Keep the settings in sync with the last stage of the Dockerfile.
+It has a single layer with the programs, the documents in the subdirectories of BINARIES, and an empty data directory: no shell, no
+users, no libraries. Nothing in it depends on when or where it was built.
+Keep the settings in sync with the last stage of the Dockerfile.
 """
 
 import hashlib
 import io
 import json
-import os
 import platform
 import sys
 import tarfile
+from pathlib import Path
 
 USER = "65532:65532"
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -22,16 +23,24 @@ def add(tar, name, data, mode):
     tar.addfile(info, io.BytesIO(data))
 
 
+def add_directory(tar: tarfile.TarFile, name: str, owner: str = "0:0") -> None:
+    info = tarfile.TarInfo(name)
+    info.type, info.mode = tarfile.DIRTYPE, 0o755
+    info.uid, info.gid = map(int, owner.split(":"))
+    tar.addfile(info)
+
+
 def layer(folder):
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w", format=tarfile.USTAR_FORMAT) as tar:
-        for name in sorted(os.listdir(folder)):
-            with open(os.path.join(folder, name), "rb") as program:
-                add(tar, name, program.read(), 0o755)
-        data = tarfile.TarInfo("balsa-data")
-        data.type, data.mode = tarfile.DIRTYPE, 0o755
-        data.uid, data.gid = map(int, USER.split(":"))
-        tar.addfile(data)
+        for path in sorted(Path(folder).iterdir()):
+            if path.is_dir():
+                add_directory(tar, path.name)
+                for document in sorted(path.iterdir()):
+                    add(tar, f"{path.name}/{document.name}", document.read_bytes(), 0o644)
+            else:
+                add(tar, path.name, path.read_bytes(), 0o755)
+        add_directory(tar, "balsa-data", USER)
     return out.getvalue()
 
 

@@ -1,11 +1,15 @@
 """Writes a CycloneDX list of what is in the image: cargo metadata --format-version 1 --locked | python3 sbom.py OUT.
 
-It contains our own programs and every crate linked into them, but no tests and build scripts, because these do not ship.
-The same sources give an identical list.
+It contains our own programs, every crate linked into them, and this machine's glibc and Rust standard library. It omits tests and
+build scripts, because these do not ship. The same sources and tools give an identical list.
 """
 
 import json
+import platform
+import shutil
+import subprocess
 import sys
+from urllib.parse import quote
 
 PROGRAMS = ("balsa-node", "balsa-client", "balsa-deploy")
 CONSOLE_LIBRARIES = (("htm", "3.1.1", "Apache-2.0"), ("js-yaml", "5.7.0", "MIT"), ("preact", "10", "MIT"))
@@ -56,6 +60,36 @@ def of_console(name, version, licence):
     return {"type": "library", "bom-ref": purl, "name": name, "version": version, "purl": purl, **license}
 
 
+def toolchain_library(name: str, version: str, purl: str, licence: str) -> dict[str, object]:
+    licenses = [{"expression": licence}]
+    return {"type": "library", "bom-ref": purl, "name": name, "version": version, "purl": purl, "licenses": licenses}
+
+
+def glibc(release: str) -> dict[str, object]:
+    """Describes glibc by its Debian source package if there is one, because that version identifies the security fixes."""
+    version, purl = release, f"pkg:generic/glibc@{release}"
+    if shutil.which("dpkg-query"):
+        query = ["dpkg-query", "--show", "--showformat=${source:Version}\n", "libc6-dev"]
+        if versions := subprocess.run(query, capture_output=True, text=True).stdout.split():
+            system = platform.freedesktop_os_release()
+            distro = f"{system['ID']}-{system.get('VERSION_ID', 'unstable')}"
+            version = versions[0]
+            purl = f"pkg:deb/{system['ID']}/glibc@{quote(version)}?arch=source&distro={distro}"
+
+    return toolchain_library("glibc", version, purl, "LGPL-2.1-or-later") | {"cpe": f"cpe:2.3:a:gnu:glibc:{release}:*:*:*:*:*:*:*"}
+
+
+def toolchain_libraries() -> list[dict[str, object]]:
+    """Lists the statically linked libraries that Cargo does not know."""
+    rust = subprocess.check_output(["rustc", "--version"], text=True).split()[1]
+    libraries = [toolchain_library("rust-std", rust, f"pkg:generic/rust-std@{rust}", "MIT OR Apache-2.0")]
+
+    libc, release = platform.libc_ver()
+    if libc == "glibc":
+        libraries.append(glibc(release))
+    return libraries
+
+
 def main(out):
     metadata = json.load(sys.stdin)
     packages = {package["id"]: package for package in metadata["packages"]}
@@ -68,8 +102,9 @@ def main(out):
         "specVersion": "1.5",
         "version": 1,
         "metadata": {"component": {"type": "container", "name": "balsa", "version": version}},
-        "components": [component(packages[id]) for id in inside] 
-        + [of_console(*library) for library in CONSOLE_LIBRARIES],
+        "components": [component(packages[id]) for id in inside]
+        + [of_console(*library) for library in CONSOLE_LIBRARIES]
+        + toolchain_libraries(),
         "dependencies": [
             {"ref": name_of(packages[id]), "dependsOn": sorted({name_of(packages[dep]) for dep in direct[id]})}
             for id in inside

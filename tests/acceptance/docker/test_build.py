@@ -10,9 +10,11 @@ from support import IMAGE, ShellTest
 BUILD = re.search(r"(?m)^docker build.*", Path("README.md").read_text())[0]
 UNRELATED_FILES = """README.md docs/runbook.md node/raft/README.md client/python/src/balsa/_client.py deploy/compose.yaml
     client/typescript/src/client.ts tests/system/cli.rs node/tests/api/keys.rs node/engine/src/tests.rs""".split()
-# It checks the workspace, and writes binaries that differ in every run.
+# Instead of a build, it checks the workspace, and writes binaries that differ in every run.
 SUBSTITUTE_FOR_CARGO = """#!/bin/sh -e
-PATH=${PATH#*:} cargo tree --locked --workspace --depth 0
+PATH=${PATH#*:}
+[ "$1" = build ] || exec cargo "$@"
+cargo tree --locked --workspace --depth 0
 out=$CARGO_TARGET_DIR/$(rustc --print host-tuple)/release
 mkdir -p $out
 for binary in balsa balsa-node balsa-deploy; do echo "long n = $(date +%s%N); int main() {}" | cc -x c -o $out/$binary -; done
@@ -37,6 +39,10 @@ class Build(ShellTest):
         self.sh("deploy/build-image --binaries bin --tag balsa:by-script --out image.tar && docker load --input image.tar")
         self.addCleanup(self.sh, "docker rmi balsa:by-script")
         self.assertEqual(self.describe("balsa:by-script"), self.describe(IMAGE))
+
+    def test_the_image_has_the_licences_of_its_binaries(self):
+        self.sh(f"id=$(docker create --pull never {IMAGE}); docker cp $id:/licenses licenses; docker rm $id")
+        self.sh("tests/acceptance/notices licenses bin/*")
 
     def test_buildkit_recompiles_nothing_after_unrelated_edits(self):
         self.edit(UNRELATED_FILES)

@@ -1,11 +1,13 @@
 """Runs the Dockerfile's first stage in a temporary directory: without_engine.py BINARIES.
 
-The skeleton must be a valid workspace that compiles, and the build context must have every source of the binaries.
+The skeleton must be a valid workspace that compiles, and the build context must have every source of the binaries and
+of their licence notices.
 """
 
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -31,6 +33,12 @@ def check_sources(context, binaries):
         assert not missing, f".dockerignore excludes sources of {binary}: {missing}"
 
 
+def check_notices(context, image):
+    [step] = re.findall(r"(?m)^RUN (deploy/notices .*)", Path("deploy/Dockerfile").read_text())
+    subprocess.run(step.replace("/out", str(image)), shell=True, cwd=context, check=True)
+    subprocess.run(["tests/acceptance/notices", image / "licenses"], check=True)
+
+
 def check_skeleton(context, skeleton):
     first_stage = Path("deploy/Dockerfile").read_text().replace("\\\n", "").split("\nFROM ")[1]
     for step in re.findall(r"(?m)^RUN (.*)", first_stage):
@@ -48,3 +56,6 @@ with tempfile.TemporaryDirectory() as work:
     copy_context(Path(work, "src"))
     check_sources(Path(work, "src"), Path(sys.argv[1]))
     check_skeleton(Path(work, "src"), Path(work, "skeleton"))
+    # The build stage copies the context over the skeleton, which supplies the sources of the test crates.
+    shutil.copytree(Path(work, "src"), Path(work, "skeleton"), dirs_exist_ok=True)
+    check_notices(Path(work, "skeleton"), Path(work, "image"))
