@@ -1,4 +1,4 @@
-# Publishes the packages, the image and both charts for a tag. "Releasing" in CONTRIBUTING.md lists the required settings.
+# Publishes the packages, the image, both charts and the manual's site for a tag. "Releasing" in CONTRIBUTING.md is the checklist.
 name: Release
 
 on:
@@ -92,21 +92,41 @@ jobs:
           # The files of both builds are merged and checksummed together, so their names must not collide.
           rm dist/SHA256SUMS
           if [ "$ARCH" != amd64 ]; then
-            rm dist/*.tgz dist/*.yaml
+            rm dist/*.tgz dist/*.whl dist/*.yaml
             mv "dist/balsa-$VERSION.cdx.json" "dist/balsa-$VERSION-$ARCH.cdx.json"
           fi
-      - name: Check that the image starts
+      - name: Check that the image starts, and has the licences of its binaries
         run: |
           docker load --input "dist/balsa-$VERSION-image-$ARCH.tar"
           docker run --rm --pull never "balsa:$VERSION" --help
+          docker cp "$(docker create --pull never "balsa:$VERSION"):/licenses" target/licenses
+          tests/acceptance/notices target/licenses target/static/*
       - uses: actions/upload-artifact@v7
         with:
           name: dist-${{ matrix.arch }}
           path: dist
           if-no-files-found: error
 
+  build-site:
+    needs: check
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v6
+      - uses: mamba-org/setup-micromamba@v3 # installs mdBook
+        with:
+          init-shell: none
+      - run: docs/site/build
+      # actions/upload-pages-artifact would omit the site's copies of the files in .github.
+      - run: tar --create --dereference --hard-dereference --file artifact.tar --directory target/site .
+      - uses: actions/upload-artifact@v7
+        with:
+          name: github-pages
+          path: artifact.tar
+          if-no-files-found: error
+
   publish:
-    needs: [check, build]
+    needs: [check, build, build-site]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
@@ -168,3 +188,18 @@ jobs:
               advice="On the repository's page, click Packages > $package > Package settings > Change visibility > Public"
             echo "::warning::Pulling $REGISTRY/$package needs a login. $advice."
           done
+
+  publish-site:
+    needs: publish
+    if: ${{ !contains(github.ref_name, '-') }} # a pre-release does not replace the manual
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      pages: write
+      id-token: write # authenticates the deployment
+    environment:
+      name: github-pages
+      url: ${{ steps.deploy.outputs.page_url }}
+    steps:
+      - uses: actions/deploy-pages@v5
+        id: deploy
