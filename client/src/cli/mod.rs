@@ -87,6 +87,7 @@ pub async fn run(args: Args) -> ExitCode {
     let is_status = matches!(args.command, Command::Status(_));
     let endpoints = args.endpoints.clone();
     let result = with_slow_notice(&output, is_interactive, &endpoints, commands::run(args, &output)).await;
+    connection::login::finish_renewal().await;
 
     if let Some(failure) = output.failure() {
         output.error(&format!("the output is incomplete: {}", failure.error), None);

@@ -168,9 +168,13 @@ class Tokens(Test):
             self.assertEqual([cluster.put("shop/k", token, slot).status_code for token in (issuer.token(), old)], [200, 401])
 
         started, before = time.monotonic(), len(issuer.requests)
-        invented = [issuer.keys[0].sign(issuer.claims(), kid=str(number)) for number in range(100)]
+        invented = [issuer.keys[0].sign(issuer.claims(iat=int(time.time()) - 60), kid=str(number)) for number in range(100)]
         self.assertEqual({cluster.put("shop/k", token).status_code for token in invented}, {401})
         self.assertLessEqual(len(issuer.requests) - before, 2 + 2 * (time.monotonic() - started) // 10)
+
+        # While fetches are paused, a token that is newer than the keys is worth a retry.
+        newer = issuer.keys[0].sign(issuer.claims(iat=int(time.time()) + 30), kid="next")
+        self.assertEqual(cluster.put("shop/k", newer).status_code, 503)
 
         issuer.stop()
         cluster.restart(1)

@@ -6,6 +6,7 @@ mod environment;
 use crate::Client;
 use crate::cli::args::ExecArgs;
 use crate::cli::connection;
+use crate::cli::connection::login;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 use crate::cli::process::child::by_signal;
@@ -37,6 +38,13 @@ pub(super) async fn run(client: &Client, output: &Output, args: &ExecArgs) -> Re
             "--stop-signal needs --restart; without it, signals go straight to the command".to_owned(),
         ));
     }
+    if args.service.pass_credentials && !args.restart && login::token_file_in_use().is_some() {
+        output.note(
+            "warning: the command takes the place of `balsa`, so the login's token is renewed only while another \
+             `balsa` command runs",
+        );
+    }
+
     let cache = args.cache.as_deref().map(|path| Cache::new(path, &args.prefixes));
     let exec = Exec { client, output, args, cache };
 

@@ -68,7 +68,8 @@ pub(super) async fn log_in(
 
 pub(super) async fn log_out(output: &Output) -> Result<(), CliError> {
     let (name, files) = selected_context()?;
-    let was_logged_in = end_login(output, &files).await?;
+    let had_token = files.token.exists();
+    let was_logged_in = end_login(output, &files).await? || had_token;
 
     let mut all = Contexts::load()?;
     if all.get(&name)?.token_file.take_if(|file| files.token == *file).is_some() {
@@ -102,8 +103,10 @@ pub(super) async fn print_token(output: &Output) -> Result<(), CliError> {
     if let Some(token_file) = login::token_file_in_use()
         && let Err(why) = login::renew(token_file.clone(), Renewal::Due).await
     {
-        let files = LoginFiles { token: token_file };
-        if files.load().ok().flatten().is_none_or(|login| login.has_expired()) {
+        let Ok(Some(login)) = (LoginFiles { token: token_file }).load() else {
+            return Err(CliError::Failed(format!("{why}; run `balsa login` again")));
+        };
+        if login.has_expired() {
             return Err(CliError::Failed(format!("the token has expired. {why}")));
         }
         output.note(&output.escaped(&format!("warning: the token expires soon. {why}")));

@@ -108,7 +108,7 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
         backup::check(args)?;
     }
     if command.sends_token() {
-        connection::login::keep_fresh().await;
+        connection::login::keep_fresh(timeout).await;
     }
     check_cluster(&command, client, output).await?;
 

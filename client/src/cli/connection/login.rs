@@ -15,7 +15,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
-use tokio::time::Instant;
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::{Instant, timeout};
 
 /// A command does not start with a token that has less time left, in seconds.
 const EXPIRING_S: u64 = 20;
@@ -26,6 +27,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a process waits for another one's renewal.
 const TURN_TIMEOUT: Duration = Duration::from_secs(25);
 const TURN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a finished command waits for the response to a refresh.
+const EXIT_WAIT: Duration = Duration::from_secs(5);
+
+/// Held from sending a refresh token until its successor is saved.
+static EXCHANGE: Mutex<()> = Mutex::const_new(());
 
 /// The point in a token's life from which it is renewed.
 #[derive(Clone, Copy)]
@@ -90,11 +96,13 @@ impl Login {
         self.refresh_token.is_some() && !has_just_failed
     }
 
-    /// Asks the provider for a new token, and records the outcome.
-    async fn refresh(&mut self) {
-        let Some(refresh_token) = self.refresh_token.clone() else { return };
-        let refreshing = async { Oauth::discover(&self.issuer).await?.refresh(&refresh_token).await };
+    /// Asks the provider for a new token, and records the outcome. The guard delays the process's exit.
+    async fn refresh(&mut self) -> Option<MutexGuard<'static, ()>> {
+        let refresh_token = self.refresh_token.clone()?;
+        let oauth = Oauth::discover(&self.issuer).await;
 
+        let exchange = EXCHANGE.lock().await;
+        let refreshing = async { oauth?.refresh(&refresh_token).await };
         match refreshing.await {
             Ok(mut grant) => {
                 grant.refresh_token.get_or_insert(refresh_token);
@@ -105,6 +113,7 @@ impl Login {
                 self.failure = Some((now_s(), error.to_string()));
             }
         }
+        Some(exchange)
     }
 
     /// Explains why the token has not been renewed.
@@ -179,7 +188,7 @@ impl LoginFiles {
         if login.needs(renewal) && login.may_refresh() {
             // Saving first shows that the files are writable, before the refresh token is spent.
             self.save(&login)?;
-            login.refresh().await;
+            let _exchange = login.refresh().await;
             self.save(&login)?;
         } else if !is_current(&login) {
             self.save(&login)?;
@@ -246,9 +255,9 @@ pub(in crate::cli) fn token_file_in_use() -> Option<PathBuf> {
 /// Keeps the token of this process's login fresh for as long as the process runs, also for its children.
 ///
 /// A failure shows only once the cluster rejects the token, because the command may not need a new one.
-pub(in crate::cli) async fn keep_fresh() {
+pub(in crate::cli) async fn keep_fresh(command_timeout: Duration) {
     let Some(token_file) = token_file_in_use() else { return };
-    let _ = renew(token_file.clone(), Renewal::Expiring).await;
+    let _ = timeout(command_timeout, renew(token_file.clone(), Renewal::Expiring)).await;
 
     tokio::spawn(async move {
         loop {
@@ -256,6 +265,12 @@ pub(in crate::cli) async fn keep_fresh() {
             let _ = renew(token_file.clone(), Renewal::Due).await;
         }
     });
+}
+
+/// Waits for a refresh that is under way, because the provider may already have invalidated the old refresh
+/// token. Call this before the process exits.
+pub(in crate::cli) async fn finish_renewal() {
+    let _ = timeout(EXIT_WAIT, EXCHANGE.lock()).await;
 }
 
 fn write_private(path: &Path, text: &str) -> io::Result<()> {

@@ -96,7 +96,7 @@ impl Issuer {
 
     /// Verifies a token, and returns its holder.
     pub(in crate::service) fn check(&self, token: &str) -> Result<Arc<IssuedCaller>, AccessError> {
-        let verified = self.keys.verify(|verifier| {
+        let verified = self.keys.verify(token, |verifier| {
             let issued = jwt::verify_issued(token, &self.settings, &verifier.keys)?;
             let caller = Arc::new(IssuedCaller {
                 name: format!("{}:{}", self.name, issued.name),

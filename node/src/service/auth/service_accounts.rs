@@ -32,6 +32,6 @@ impl ServiceAccounts {
 
     /// Verifies a service account token.
     pub(in crate::service) fn check(&self, token: &str) -> Result<VerifiedToken, VerifyError> {
-        self.keys.verify(|keys| keys.check(token))
+        self.keys.verify(token, |keys| keys.check(token))
     }
 }

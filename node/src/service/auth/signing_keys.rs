@@ -6,9 +6,9 @@
 
 use arc_swap::ArcSwapOption;
 use balsa_log::{DiskDir, durable_file};
-use balsa_tls::jwt::TokenError;
+use balsa_tls::jwt::{TokenError, UnverifiedClaims};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Notify, watch};
 
 /// The pause after a fetch that has failed or that a token has caused. Anybody can make up a key ID, so this
@@ -28,6 +28,8 @@ struct LastFetch {
     failure: Option<String>,
     /// The end of the pause that follows it, if there is one.
     pause_ends: Option<Instant>,
+    /// The time of the attempt, in seconds since the Unix epoch.
+    time_s: u64,
 }
 
 /// The place from which an issuer's keys come.
@@ -136,13 +138,14 @@ impl<V> SigningKeys<V> {
     /// Verifies a token with `check`, and asks for the keys again if it needs an unknown one.
     pub(in crate::service) fn verify<T>(
         &self,
+        token: &str,
         check: impl FnOnce(&V) -> Result<T, TokenError>,
     ) -> Result<T, VerifyError> {
         // Subscribe first, so that a fetch that finishes during the check is not missed.
         let fetches = self.last_fetch.subscribe();
-        let (failure, pause_ends) = {
+        let (failure, pause_ends, fetched_s) = {
             let last = fetches.borrow();
-            (last.failure.clone(), last.pause_ends)
+            (last.failure.clone(), last.pause_ends, last.time_s)
         };
 
         match self.with_verifier(|verifier| Some(check(verifier))) {
@@ -154,6 +157,12 @@ impl<V> SigningKeys<V> {
             return Err(VerifyError::Unverifiable { why: format!("cannot be read ({why})"), fetch: None });
         }
         if pause_ends.is_some_and(|end| Instant::now() < end) {
+            // A token that is newer than the keys may have been signed after a rotation.
+            let issued_s = UnverifiedClaims::of(token).ok().and_then(|claims| claims.iat.as_u64());
+            if issued_s > Some(fetched_s) {
+                let why = format!("lack its key, and are fetched at most every {FETCH_PAUSE:?}");
+                return Err(VerifyError::Unverifiable { why, fetch: None });
+            }
             return Err(VerifyError::Invalid(TokenError::UnknownKey));
         }
         self.wanted.notify_one();
@@ -180,7 +189,9 @@ impl<V> SigningKeys<V> {
     /// Records the outcome of a fetch, and logs the start and the end of an outage.
     fn publish(&self, source: &impl KeySource<V>, failure: Option<&String>, must_pause: bool) {
         let pause_ends = must_pause.then(|| Instant::now() + FETCH_PAUSE);
-        let before = self.last_fetch.send_replace(LastFetch { failure: failure.cloned(), pause_ends });
+        let time_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let before =
+            self.last_fetch.send_replace(LastFetch { failure: failure.cloned(), pause_ends, time_s });
 
         let issuer = source.label();
         match (before.failure, failure) {

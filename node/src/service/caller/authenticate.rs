@@ -179,7 +179,8 @@ fn authenticate_jwt(service: &Service, secret: &str) -> Result<Principal, Access
         if let Some(issuer) = service.issuers.iter().find(|issuer| claims.is_from(issuer.url())) {
             return issuer.check(secret).map(Principal::issued);
         }
-        if service.service_accounts.is_none() || !claims.sub.starts_with(jwt::ACCOUNT_SUBJECT) {
+        let is_account = claims.sub.as_str().is_some_and(|subject| subject.starts_with(jwt::ACCOUNT_SUBJECT));
+        if service.service_accounts.is_none() || !is_account {
             return Err(AccessError::UnacceptableToken(format!(
                 "this node does not accept tokens from the issuer {:.200}; GET /v1/issuers lists those that it accepts",
                 claims.iss.escape_debug().to_string()

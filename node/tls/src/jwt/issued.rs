@@ -26,9 +26,12 @@ pub struct IssuedToken {
 pub struct UnverifiedClaims {
     /// The issuer.
     pub iss: String,
-    /// The subject.
+    /// The subject. Its type is checked only if it names the caller.
     #[serde(default)]
-    pub sub: String,
+    pub sub: Value,
+    /// The time of issue, in seconds since the Unix epoch.
+    #[serde(default)]
+    pub iat: Value,
 }
 
 impl UnverifiedClaims {
