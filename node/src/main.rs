@@ -110,7 +110,8 @@ enum Command {
     /// Run an empty node for a test, on free ports
     ///
     /// Once the node is ready, it prints the URL of the HTTP API and that of the etcd API, on a line each. It
-    /// stops on SIGTERM or when its parent process ends, and its data is deleted however it ends.
+    /// stops on SIGTERM or when its parent process ends, and its data is deleted even after SIGKILL. It ignores
+    /// the `BALSA_…` variables.
     Throwaway(ThrowawayArgs),
     /// Delete the directory of a throwaway node at the end of standard input
     #[command(hide = true)]

@@ -11,6 +11,7 @@ use anyhow::{Context as _, anyhow, bail};
 use balsa_log::ScratchDisk;
 use balsa_tls::{ca_certificates, jwt, new_key};
 use clap::Args;
+use rustix::process::{getpid, getppid, getsid};
 use std::fs;
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -49,6 +50,9 @@ impl Throwaway {
     /// other nodes.
     pub fn prepare(args: &ThrowawayArgs) -> anyhow::Result<Throwaway> {
         let parent = std::os::unix::process::parent_id();
+        if is_orphan() {
+            bail!("the parent process has already ended; start the node from the process that uses it");
+        }
         let directory = Directory::create()?;
 
         let bind =
@@ -114,6 +118,13 @@ impl Throwaway {
     }
 }
 
+/// Returns whether this process was adopted because its parent ended. A real parent is in the same session,
+/// unless it has started this process in a new one.
+fn is_orphan() -> bool {
+    let Ok(session) = getsid(None) else { return false };
+    session != getpid() && getsid(getppid()).is_ok_and(|parents| parents != session)
+}
+
 /// Returns the settings of a single node that starts and stops without waiting for anybody.
 fn settings(data: PathBuf, http: SocketAddr, etcd: SocketAddr, peers: SocketAddr) -> Settings {
     Settings {
@@ -128,7 +139,7 @@ fn settings(data: PathBuf, http: SocketAddr, etcd: SocketAddr, peers: SocketAddr
         client_threads: Some(0),
         scrub_interval_ms: Some(0),
         disk_headroom_bytes: Some(0),
-        log_filter: Some("error".to_owned()),
+        log_filter: Some("error,balsa_node::service::lock_kinds=warn".to_owned()),
         ..Settings::default()
     }
 }
@@ -151,7 +162,9 @@ impl Directory {
     fn create() -> anyhow::Result<Directory> {
         let name =
             format!("{DIRECTORY_PREFIX}{:016x}", getrandom::u64().map_err(|error| anyhow!("{error}"))?);
-        let path = std::path::absolute(std::env::temp_dir())?.join(name);
+
+        // An empty TMPDIR counts as unset.
+        let path = std::path::absolute(std::env::temp_dir()).unwrap_or_else(|_| "/tmp".into()).join(name);
 
         // The sweeper starts first, so that the directory is never without it. In its own process group, it
         // survives a signal to the test's group.

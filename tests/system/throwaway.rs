@@ -36,6 +36,26 @@ async fn nothing_is_left_however_the_node_or_its_parent_ends() -> Outcome<()> {
 }
 
 #[tokio::test]
+async fn a_node_whose_parent_ends_at_once_does_not_stay() -> Outcome<()> {
+    let script = r#"setsid -w bash -c '(while [ -e /proc/$$ ]; do sleep 0.01; done; exec "$node" throwaway) >lines 2>log &'
+        await 'grep "already ended" log'; ls tmp; cat lines"#;
+    assert_eq!(sh(script).await?, "");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_gateway_takes_an_idempotency_key_in_either_header() -> Outcome<()> {
+    let script = r#""$node" throwaway >lines &
+        await '[ -s lines ]'; { read -r url; read -r etcd; } <lines
+        for header in Idempotency-Key Grpc-Metadata-Idempotency-Key; do
+          curl -fs -H "$header: one" "$etcd/v3/kv/put" -d '{"key": "YQ==", "value": "MQ=="}' >/dev/null
+        done
+        "$balsa" --endpoints "$url" -o json get a | grep -o '"version":[0-9]*'"#;
+    assert_eq!(sh(script).await?, "\"version\":1\n");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_secure_node_prints_what_a_client_needs() -> Outcome<()> {
     let script = r#""$node" throwaway --secure >lines &
         await '[ -s lines ]'; { read -r url; read -r etcd; read -r token; read -r ca; } <lines
@@ -49,7 +69,7 @@ async fn a_secure_node_prints_what_a_client_needs() -> Outcome<()> {
 
 #[tokio::test]
 async fn a_name_that_both_kinds_of_locks_use_gets_a_warning() -> Outcome<()> {
-    let script = r#""$node" throwaway >lines &
+    let script = r#""$node" throwaway >lines 2>log &
         await '[ -s lines ]'; { read -r url; read -r etcd; } <lines; export BALSA_ENDPOINTS=$url
         warnings() { "$balsa" "$@" 2>&1 | grep -c 'etcd API' || true; }
 
@@ -57,7 +77,10 @@ async fn a_name_that_both_kinds_of_locks_use_gets_a_warning() -> Outcome<()> {
         curl -fs "$etcd/v3/lock/lock" -d '{"name": "YS9i", "lease": 171}' >/dev/null
         "$balsa" put c/ab 1 >/dev/null
         warnings lock a/b -- true; warnings elect a/b 1 -- true; warnings locks
-        warnings lock a -- true; warnings lock c -- true"#;
-    assert_eq!(sh(script).await?, "1\n1\n1\n0\n0\n");
+        warnings lock a -- true; warnings lock c -- true
+
+        "$balsa" lock d -- curl -fs "$etcd/v3/lock/lock" -d '{"name": "ZA==", "lease": 171}' >/dev/null
+        await 'grep \"d\" log'; grep -c 'do not exclude' log"#;
+    assert_eq!(sh(script).await?, "1\n1\n1\n0\n0\n2\n");
     Ok(())
 }

@@ -12,9 +12,12 @@ use hyper::header::HeaderMap;
 use tonic::Code;
 use xxhash_rust::xxh3::xxh3_128;
 
+/// The header in which clients of etcd's JSON gateway pass this metadata.
+const GATEWAY_HEADER: &str = "grpc-metadata-idempotency-key";
+
 /// Returns a call's idempotency key, if it has one.
 pub(super) fn key_in(headers: &HeaderMap) -> Result<Option<String>, EtcdError> {
-    let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
+    let mut values = headers.get_all(IDEMPOTENCY_KEY).iter().chain(headers.get_all(GATEWAY_HEADER));
     let Some(value) = values.next() else { return Ok(None) };
     let invalid = |why| EtcdError::plain(Code::InvalidArgument, why);
 

@@ -9,21 +9,25 @@ use balsa_store::View;
 use balsa_store::access::{Scope, end_of_prefix};
 use balsa_store::command::{Permission, lease_id};
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// The number of keys below a lock's name among which to look for one of etcd's.
 const SCANNED_KEYS_MAX: usize = 16;
-/// The shortest time between two warnings in the log.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// The shortest time between two warnings about one name.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The number of names that get a warning in that time.
+const WARNED_NAMES_MAX: usize = 64;
 
 /// The state of the detection.
 #[derive(Default)]
 pub(super) struct LockKinds {
     /// Whether this node serves the etcd API. Without it, requests for locks skip the search.
     serves_etcd: AtomicBool,
-    last_warning: Mutex<Option<Instant>>,
+    /// The names in the recent warnings, with their times.
+    warned: Mutex<HashMap<Vec<u8>, Instant>>,
 }
 
 impl Service {
@@ -42,9 +46,11 @@ impl Service {
     }
 
     fn warn_of_shared_name(&self, name: &[u8]) {
-        let mut last = self.lock_kinds.last_warning.lock();
-        if last.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            *last = Some(Instant::now());
+        let mut warned = self.lock_kinds.warned.lock();
+        warned.retain(|_, at| at.elapsed() < WARNING_INTERVAL);
+
+        if warned.len() < WARNED_NAMES_MAX && !warned.contains_key(name) {
+            warned.insert(name.to_owned(), Instant::now());
             let lock = String::from_utf8_lossy(name);
             tracing::warn!(
                 ?lock,
