@@ -125,8 +125,10 @@ mod tests {
     use super::*;
     use std::path::Path;
 
-    /// The size budget for the files that a first visit to the console loads, in bytes.
+    /// The size budget for the console's files other than [`YAML_PARSER`], in bytes.
     const BYTES_MAX: usize = 160 << 10;
+    /// A browser loads this file only when the user edits a YAML key.
+    const YAML_PARSER: &str = "js-yaml.js";
 
     #[test]
     fn the_table_has_every_file_and_they_stay_small() {
@@ -141,7 +143,9 @@ mod tests {
         let mut served: Vec<&str> = FILES.iter().map(|file| file.name).collect();
         served.sort_unstable();
         assert_eq!(served, there);
-        let bytes: usize = FILES.iter().map(|file| file.bytes.len()).sum();
+
+        let budgeted = FILES.iter().filter(|file| file.name != YAML_PARSER);
+        let bytes: usize = budgeted.map(|file| file.bytes.len()).sum();
         assert!(bytes <= BYTES_MAX, "{bytes} bytes");
     }
 }
