@@ -1,11 +1,13 @@
 /** The Access view: every principal, with its kinds of credentials and its permissions. Users who are not administrators see their own. */
 import { html, useState } from './preact.js';
-import { Command, Wrong, ask, count, usePage, useTicking, visible } from './kit.js';
+import { Command, Wrong, ask, count, scopeNames, scopeOf, usePage, useTicking, visible } from './kit.js';
 
 /** @typedef {{ name: string, credentials: string[], roles: string[], admin: boolean, allow: { prefix: string, can: string[] }[], leases: number, shared: boolean }} Principal */
 
+/** @param {import('./kit.js').Rule} rule */
+const covered = rule => scopeNames([scopeOf(rule)]) || 'all keys';
 /** @param {Principal} principal */
-const permissions = ({ admin, allow }) => admin ? ['everything'] : allow.length ? allow.map(({ prefix, can }) => `${can.join(', ')} ${prefix || 'all keys'}`) : ['nothing'];
+const permissions = ({ admin, allow }) => admin ? ['everything'] : allow.length ? allow.map(rule => `${rule.can.join(', ')} ${covered(rule)}`) : ['nothing'];
 /** @param {Principal} principal */
 const credentials = principal => principal.credentials.map(kind => kind === 'nothing' ? 'none needed' : kind.replace('_', ' ')).join(', ') || 'none';
 
@@ -17,7 +19,7 @@ export function Access() {
   return html`<h1 class="spaced">Your access</h1>
     <p class="soft">Your roles: ${visible(roles.join(', ') || 'none')}. Only administrators can see who else has access.</p>
     ${rights.rules.length > 0 && html`<table class="list"><thead><tr><th>Keys and locks</th><th>May</th></tr></thead>
-      <tbody>${rights.rules.map(({ prefix, can }) => html`<tr><td class="mono">${visible(prefix || 'all keys')}</td><td data-label="May">${can.join(', ')}</td></tr>`)}</tbody></table>`}`;
+      <tbody>${rights.rules.map(rule => html`<tr><td class="mono">${visible(covered(rule))}</td><td data-label="May">${rule.can.join(', ')}</td></tr>`)}</tbody></table>`}`;
 }
 
 function Principals() {

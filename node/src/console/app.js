@@ -1,7 +1,7 @@
 /** The console's shell: navigation, keyboard shortcuts, the token prompt, and the banner for a lost connection. */
 import { html, render, useEffect, useState } from './preact.js';
 import { Cluster } from './cluster.js';
-import { Dialog, Rights, ask, askPerson, clock, copy, curl, go, hasToken, nameCluster, page, place, plain, preference, setPage, setToken, signOut, usePage, visible } from './kit.js';
+import { Dialog, Rights, TOKEN_ADVICE, ask, askPerson, clock, copy, curl, go, hasToken, nameCluster, page, place, plain, preference, setPage, setToken, signOut, usePage, visible } from './kit.js';
 
 const NAMES = /** @type {Record<string, string>} */ ({ cluster: 'Cluster', keys: 'Keys', changes: 'Changes', locks: 'Locks', load: 'Load', limits: 'Limits', access: 'Access' });
 /** How often to read the user's permissions, which an administrator may change at any time. */
@@ -99,13 +99,15 @@ function App() {
     const timer = setInterval(read, 10_000);
     return () => clearInterval(timer);
   }, [turn, needsToken, lostAt, at.view]);
-  const askToken = () => askPerson({ title: 'Sign in', text: `${needsToken} The token is stored only in this browser tab.`, field: { label: 'Token', isSecret: true }, action: 'Continue', onYes: typed => { setToken(typed); setTurn(turn + 1); } });
+  const askToken = () => askPerson({ title: 'Sign in', text: `${needsToken || TOKEN_ADVICE} The token is stored only in this browser tab.`, field: { label: 'Token', isSecret: true }, action: 'Continue', onYes: typed => { setToken(typed); setTurn(turn + 1); } });
   useEffect(() => { if (needsToken && !page.dialog) askToken(); }, [needsToken]);
 
   // All views but Cluster choose their requests by the user's rights. They wait for them, and start again when they change.
   const needsRights = at.view !== 'cluster';
   const View = needsRights && user === null ? null : views[at.view];
   const viewKey = needsRights ? JSON.stringify([turn, page.rights]) : turn;
+  // The views offer a visitor only what the role anonymous allows, so no rejected request would prompt for a token.
+  const canSignIn = user === '' && !page.rights.isAdmin && !hasToken() && !needsToken;
   return html`
     <header class="top"><div>
       <a class="brand" href="#/cluster"><svg viewBox="0 0 26 20" aria-hidden="true">${[1, 7.5, 14].map(y => html`<rect x="0" y=${y} width="26" height="5" rx="2.5" fill="var(--wood-2)" />`)}${[5, 19].map(x => html`<rect x=${x} y="0" width="2" height="20" fill="var(--deep)" />`)}</svg>Balsa</a>
@@ -114,6 +116,7 @@ function App() {
       <div class="find"><input class="field" type="search" value=${at.search} placeholder="Find keys…" aria-label="Find keys by a part of their name"
         onInput=${(/** @type {any} */ event) => go({ view: 'keys', key: '', search: event.target.value }, at.view === 'keys' && at.search !== '')} /><kbd aria-hidden="true">/</kbd></div>
       ${user && !needsToken && html`<span class="soft">Signed in as ${visible(user)}</span>`}
+      ${canSignIn && html`<button class="button quiet" onClick=${askToken}>Sign in</button>`}
       ${hasToken() && html`<button class="button quiet" onClick=${signOut}>Sign out</button>`}
       <button class="button quiet" onClick=${toggleValues}>${page.hidesValues ? 'Show' : 'Hide'} values</button>
       <button class="button quiet" aria-label="Toggle dark mode" title="Toggle dark mode" onClick=${toggleScheme}>◐</button>

@@ -176,7 +176,7 @@ export function Keys({ place }) {
   });
   return html`<div class=${'keys' + (key ? ' has-key' : '')}>
     <div class="tree"><div class="row"><label><span class="vh">Revision</span><select class="field" value=${at ? 'at' : ''} onChange=${choose}><option value="">Now, live</option>${at && html`<option value="at">At revision ${count(Number(at))}</option>`}<option value="revision">At a revision…</option></select></label>
-        <button class="button push" disabled=${at !== '' || rights.scopes('write').length === 0} onClick=${() => askForKey(folder, name => go({ key: name, tab: 'value' }))}>New key</button></div>
+        <button class="button push" disabled=${at !== '' || rights.editable().length === 0} onClick=${() => askForKey(folder, name => go({ key: name, tab: 'value' }))}>New key</button></div>
       ${rootPrefixes.some(prefix => levels.get(prefix)?.isOld) && html`<p class="old">No quorum is available. This is the node's local data, which may be stale.</p>`}
       ${at && html`<p class="old">You are viewing revision ${count(Number(at))}. It is read-only, but you can restore values from it.</p>`}
       <${Wrong} why=${why} />

@@ -52,6 +52,12 @@ export function preference(name, value) {
 /** The suffix that limits a rule to one key. */
 const END_OF_KEY = '{end}';
 
+/** @param {Rule} rule @returns {Scope} */
+export function scopeOf({ prefix }) {
+  const isKey = prefix.endsWith(END_OF_KEY);
+  return { name: isKey ? prefix.slice(0, -END_OF_KEY.length) : prefix, isKey };
+}
+
 /** @param {Scope} outer @param {Scope} inner */
 const contains = (outer, inner) => (outer.isKey ? inner.isKey && inner.name === outer.name : inner.name.startsWith(outer.name));
 
@@ -88,6 +94,12 @@ export class Rights {
     return outermost.sort((a, b) => (a.name < b.name ? -1 : 1));
   }
 
+  /** Returns the parts of a prefix that the editor can change. It reads a key before it writes it. @param {string} [prefix] */
+  editable(prefix) {
+    const readable = (/** @type {Scope} */ scope) => (scope.isKey ? [scope].filter(key => this.has('read', key.name)) : this.scopes('read', scope.name));
+    return this.scopes('write', prefix).flatMap(readable);
+  }
+
   /** Returns whether the user has a permission on a key or lock. @param {string} right @param {string} name */
   has(right, name) {
     return this.#granted([right]).some(scope => contains(scope, { name, isKey: true }));
@@ -108,10 +120,7 @@ export class Rights {
   #granted(rights) {
     if (this.isAdmin) return [{ name: '', isKey: false }];
 
-    return this.rules.filter(rule => rule.can.some(right => rights.includes(right))).map(({ prefix }) => {
-      const isKey = prefix.endsWith(END_OF_KEY);
-      return { name: isKey ? prefix.slice(0, -END_OF_KEY.length) : prefix, isKey };
-    });
+    return this.rules.filter(rule => rule.can.some(right => rights.includes(right))).map(scopeOf);
   }
 }
 
@@ -166,6 +175,8 @@ export function signOut() {
   location.reload();
 }
 
+export const TOKEN_ADVICE = 'After `balsa login`, `balsa token print` shows your token, or an administrator can create one.';
+
 /** Explains why a token was rejected. @param {string} detail the node's message */
 function rejection(detail) {
   if (detail.includes('without TLS')) return 'Tokens work only over https://. Replace this token, because it was sent unencrypted.';
@@ -186,10 +197,11 @@ export async function send(target, { method = 'GET', headers = {}, body, signal 
   const response = await fetch(`../${target}`, { method, headers: all, body, signal, cache: 'no-store' });
   if (response.status === 401) {
     const { code, detail } = await response.clone().json().catch(() => ({}));
-    // A proxy in front of the node may have added a token of its own.
-    const hadToken = token || code === 'credentials_invalid';
+    let why = `This cluster requires a token. ${TOKEN_ADVICE}`;
+    if (token) why = rejection(detail ?? '');
+    else if (code === 'credentials_invalid') why = `${rejection(detail ?? '')} If a proxy signs you in, reload the page.`;
     // A late response to a request with an earlier token says nothing about the current one.
-    if (token === sessionStorage.getItem(TOKEN)) setPage({ needsToken: hadToken ? rejection(detail ?? '') : 'This cluster requires a token. After `balsa login`, `balsa token print` shows yours, or an administrator can create one.' });
+    if (token === sessionStorage.getItem(TOKEN)) setPage({ needsToken: why });
   }
   return response;
 }

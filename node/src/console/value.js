@@ -203,11 +203,11 @@ export function Key({ name, tab, at, onTab, onBack, onChange }) {
 
 /** Prompts for the name of a new key, and suggests `folder` if the user may write there. @param {string} folder @param {(key: string) => void} onKey */
 export function askForKey(folder, onKey) {
-  const { rights } = page, writable = rights.scopes('write');
-  const [suggested] = [...rights.scopes('write', folder), ...writable];
+  const { rights } = page, editable = rights.editable();
+  const [suggested] = [...rights.editable(folder), ...editable];
   askPerson({
     title: 'New key',
-    text: rights.hasAll('write', '') ? undefined : `You may write under ${scopeNames(writable)}.`,
+    text: editable[0].name ? `You can create keys under ${scopeNames(editable)}.` : undefined,
     field: { label: 'Key name (slashes separate folders)', value: suggested.name },
     action: 'Continue',
     onYes: name => name && onKey(name),
