@@ -1,7 +1,7 @@
 // A cluster from `balsa-node dev`, and browsers that look at it.
-import { execFile, spawn } from 'node:child_process';
+import { execFile, execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { readFileSync, rmSync, mkdtempSync } from 'node:fs';
+import { readFileSync, rmSync, mkdtempSync, writeFileSync } from 'node:fs';
 import http from 'node:http';
 import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
@@ -47,12 +47,23 @@ export class Cluster {
     });
     return cluster;
   }
+  /** Starts one node with authentication enabled. `call` then acts as an administrator, whose token is `admin`. */
+  static async secured(more = []) {
+    const folder = mkdtempSync(join(tmpdir(), 'balsa-key-')), key = join(folder, 'key');
+    writeFileSync(key, execFileSync(BALSA_NODE, ['new-key']), { mode: 0o600 });
+    const cluster = await Cluster.start(1, ['--cluster-key', key, ...more]);
+    cluster.keyFolder = folder;
+    cluster.admin = String(execFileSync(BALSA_NODE, ['admin-token', '--cluster-key', key])).trim();
+    await until('a leader', async () => (await cluster.call('GET', 'v1/cluster')).leader);
+    return cluster;
+  }
   url(node, path = 'ui/') { return `http://127.0.0.1:${this.port + node}/${path}`; }
   /** Sends a signal to a node. */
   signal(node, signal) { process.kill(Number(readFileSync(join(this.folder, `node-${node + 1}`, 'balsa.pid'), 'utf8')), signal); }
   /** Sends a request that must succeed to the first node, and returns the parsed response. */
   async call(method, path, body, headers = {}) {
-    const request = { method, headers: { 'Content-Type': 'application/json', ...headers }, body: JSON.stringify(body) };
+    const credentials = this.admin && { Authorization: `Bearer ${this.admin}` };
+    const request = { method, headers: { 'Content-Type': 'application/json', ...credentials, ...headers }, body: JSON.stringify(body) };
     const response = await fetch(this.url(0, path), request);
     if (!response.ok) throw new Error(await response.text());
     return response.json();
@@ -82,15 +93,15 @@ export class Cluster {
     for (let node = 0; node < 3; node++) try { this.signal(node, 'SIGCONT'); } catch { /* it has ended */ }
     const ended = once(this.process, 'exit');
     if (this.process.exitCode === null && this.process.signalCode === null) { this.process.kill('SIGINT'); await ended; }
-    rmSync(this.folder, { recursive: true, force: true });
+    for (const folder of [this.folder, this.keyFolder]) if (folder) rmSync(folder, { recursive: true, force: true });
   }
 }
 
-/** Passes requests below a path on to a node, as an ingress does. */
-export async function proxy(prefix, target) {
+/** Passes requests below a path on to a node, as an ingress does, and sets the headers in `added`. */
+export async function proxy(prefix, target, added = {}) {
   const server = http.createServer((request, response) => {
     if (!request.url.startsWith(prefix)) return response.writeHead(404).end();
-    const asked = http.request(new URL(request.url.slice(prefix.length - 1), target), { method: request.method, headers: { ...request.headers, host: new URL(target).host } }, answer => {
+    const asked = http.request(new URL(request.url.slice(prefix.length - 1), target), { method: request.method, headers: { ...request.headers, host: new URL(target).host, ...added } }, answer => {
       response.writeHead(answer.statusCode, answer.headers);
       answer.pipe(response);
     });

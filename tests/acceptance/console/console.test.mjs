@@ -1,6 +1,7 @@
 // End-to-end tests of the console, in a real browser against real clusters.
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
+import { generateKeyPairSync, sign } from 'node:crypto';
 import { mkdtempSync, readFileSync, rmSync, statfsSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { createRequire } from 'node:module';
@@ -40,6 +41,22 @@ const title = page => page.textContent('main h1');
 async function close(page) {
   assert.deepEqual(page.wrong, []);
   await page.context().close();
+}
+async function signIn(page, token) {
+  await page.fill('dialog input[type=password]', token);
+  await page.keyboard.press('Enter');
+}
+/** Opens the editor for a key that does not exist yet. */
+async function newKey(page, name) {
+  await page.click('button:text-is("New key")');
+  await page.fill('dialog input', name);
+  await page.keyboard.press('Enter');
+  await page.waitForSelector(`article:has(h1:text-is("${name}")) :text("There is no such key yet.")`);
+}
+/** Waits until the elements that match a selector have exactly these texts. */
+async function shows(page, selector, expected) {
+  const check = async () => assert.deepEqual(await page.locator(selector).allTextContents(), expected);
+  await until(selector, () => check().then(() => true)).catch(check);
 }
 
 test('the first render is fast', async () => {
@@ -349,37 +366,27 @@ test('the token is masked, and signing out forgets it', async () => {
 });
 
 test('a user with rights on one prefix sees its name and its locks, but not the load', async () => {
-  const folder = mkdtempSync(join(tmpdir(), 'balsa-key-')), key = join(folder, 'key');
-  writeFileSync(key, execFileSync(process.env.BALSA_NODE, ['new-key']), { mode: 0o600 });
-  const admin = execFileSync(process.env.BALSA_NODE, ['admin-token', '--cluster-key', key]).toString().trim();
-  const closed = await Cluster.start(1, ['--cluster-key', key]);
-  const call = async (method, target, body) => (await fetch(closed.url(0, target), { method, headers: { Authorization: `Bearer ${admin}` }, body: JSON.stringify(body) })).json();
+  const closed = await Cluster.secured(), { admin } = closed, call = closed.call.bind(closed);
   await call('PUT', 'v1/roles/jobs', { allow: [{ prefix: 'jobs/', can: ['lock'] }], members: ['worker'] });
   for (const name of ['jobs/x', 'other']) await call('POST', `v1/locks/${name}`, { ttl: '1h' });
   const page = await open(closed.url(0) + '#/locks');
-  const signIn = async token => { await page.fill('dialog input[type=password]', token); await page.keyboard.press('Enter'); };
   await page.waitForSelector('dialog:has-text("requires a token")');
-  await signIn('wrong');
+  await signIn(page, 'wrong');
   await page.waitForSelector('dialog:has-text("was not accepted")');
-  await signIn((await call('POST', 'v1/tokens', { name: 'worker' })).token);
+  await signIn(page, (await call('POST', 'v1/tokens', { name: 'worker' })).token);
   await page.waitForSelector('text=Signed in as worker');
   await page.waitForSelector('h1:has-text("One lock is held.")');
   await page.click('nav >> text=Load');
   await page.waitForSelector('text=Only administrators');
   await page.click('text=Sign out');
-  await signIn(admin);
+  await signIn(page, admin);
   await page.waitForSelector('td:has-text("worker at 127.0.0.1")');
   await close(page);
   await closed.stop();
-  rmSync(folder, { recursive: true });
 });
 
 test('a lease shows its owner and keys, and the last request works in a shell', async () => {
-  const folder = mkdtempSync(join(tmpdir(), 'balsa-key-')), key = join(folder, 'key');
-  writeFileSync(key, execFileSync(process.env.BALSA_NODE, ['new-key']), { mode: 0o600 });
-  const admin = execFileSync(process.env.BALSA_NODE, ['admin-token', '--cluster-key', key]).toString().trim();
-  const closed = await Cluster.start(1, ['--cluster-key', key]);
-  const call = async (method, target, body) => (await fetch(closed.url(0, target), { method, headers: { Authorization: `Bearer ${admin}`, 'Content-Type': 'application/json' }, body: JSON.stringify(body) })).json();
+  const closed = await Cluster.secured(), { admin } = closed, call = closed.call.bind(closed);
   await call('PUT', 'v1/kv/service/a?ttl=1h', { value: 1 });
   const page = await open(closed.url(0) + '#/locks');
   await page.fill('dialog input[type=password]', admin);
@@ -397,7 +404,273 @@ test('a lease shows its owner and keys, and the last request works in a shell', 
   assert.equal((await call('GET', 'v1/kv/service/a')).value, HOSTILE);
   await close(page);
   await closed.stop();
-  rmSync(folder, { recursive: true });
+});
+
+/** Starts a cluster on which the token's owner, mia, has several prefixes, a read-only one, a write-only one and a single key. */
+async function teamCluster() {
+  const team = await Cluster.secured(), all = ['read', 'write', 'lock'];
+  const allow = [
+    { prefix: 'shop/', can: all },
+    { prefix: 'shop/flags/', can: ['read'] }, // overlaps the first rule
+    { prefix: 'cart-', can: all },
+    { prefix: 'shared/', can: ['read'] },
+    { prefix: 'audit/', can: ['write'] },
+    { prefix: 'ops/banner{end}', can: all },
+  ];
+  await team.call('PUT', 'v1/roles/shop', { allow, members: ['mia'] });
+  const { token } = await team.call('POST', 'v1/tokens', { name: 'mia' });
+  for (const key of ['shop/flags/item', 'cart-eu/item', 'shared/item', 'ops/banner', 'ops/banner-foreign', 'foreign/item']) {
+    await team.call('PUT', `v1/kv/${key}`, { value: 'first' });
+  }
+  return { team, token };
+}
+
+/** Opens a view with a token. From then on, a request that the node denies fails the test. */
+async function openAs(token, url) {
+  const page = await open(url);
+  await signIn(page, token);
+  await page.waitForSelector('text=Signed in as');
+  page.on('response', response => response.status() === 403 && page.wrong.push(`denied: ${response.url()}`));
+  return page;
+}
+
+test('a team member browses, finds and edits the keys of all their prefixes', async () => {
+  const { team, token } = await teamCluster(), page = await openAs(token, `${team.url(0)}#/keys`);
+  const holds = (key, value) => until(`${key} is ${value}`, async () => (await team.call('GET', `v1/kv/${key}`)).value === value);
+  await shows(page, '[role=treeitem] .name', ['cart-', 'ops/banner', 'shared/', 'shop/']);
+  await shows(page, '[role=treeitem]:has(.tag:text-is("read-only")) .name', ['shared/']);
+
+  for (const name of ['cart-', 'cart-eu/', 'item']) await page.click(`[role=treeitem] .name:text-is("${name}")`);
+  await page.waitForSelector('article h1:text-is("cart-eu/item")');
+  for (const key of ['cart-eu/item', 'ops/banner', 'shop/flags/item']) {
+    await page.goto(`${team.url(0)}#/keys/${key}`);
+    await page.fill(`article:has(h1:text-is("${key}")) textarea`, 'second');
+    await page.press('textarea', 'Control+s');
+    await holds(key, 'second');
+    await page.click('[role=tab]:text-is("History")');
+    await page.click('.history button:has-text("Created at"):has-text("by root")');
+    await page.click('text=Restore this value');
+    await holds(key, 'first');
+  }
+
+  await page.goto(`${team.url(0)}#/keys/shared/item`);
+  await page.waitForSelector('text=You may read this key, but not change it.');
+  assert.equal(await page.locator('main button:text-matches("^(Save|Delete)")').count(), 0);
+
+  await page.fill('input[type=search]', 'item');
+  await shows(page, '.matches button', ['cart-eu/item', 'shared/item', 'shop/flags/item']);
+  await page.fill('input[type=search]', 'banner');
+  await shows(page, '.matches button', ['ops/banner']);
+  await page.fill('input[type=search]', '');
+
+  await page.click('button:text-is("New key")');
+  await page.click('dialog:has-text("under cart-, ops/banner (exactly), shop/.") >> text=Cancel');
+  await newKey(page, 'shop/new');
+  await page.fill('textarea', '1');
+  await page.press('textarea', 'Control+s');
+  await page.waitForSelector('[role=treeitem][aria-selected=true]:has-text("new")');
+  await page.click('text=Delete shop/…');
+  await page.fill('dialog input', 'shop/');
+  await page.click('dialog button:has-text("Delete all keys")');
+  await page.click('text=Restore them');
+  await page.waitForSelector('text=2 keys restored.');
+
+  await page.selectOption('.tree select', 'revision');
+  await page.fill('dialog input', '4');
+  await page.keyboard.press('Enter');
+  await page.waitForSelector('text=You are viewing revision 4.');
+  await close(page);
+  await team.stop();
+});
+
+test('a team member sees and reverts the changes of all their prefixes', async () => {
+  const { team, token } = await teamCluster(), keys = ['cart-eu/item', 'ops/banner', 'shop/flags/item', 'foreign/item'];
+  await team.call('POST', 'v1/txn', { then: keys.map(key => ({ put: { key, value: 'second' } })) });
+  const page = await openAs(token, `${team.url(0)}#/changes`);
+  await shows(page, 'tbody td.mono', ['cart-eu/item, ops/banner, shop/flags/item', 'ops/banner', 'shared/item', 'cart-eu/item', 'shop/flags/item']);
+  assert.equal(await page.locator('tr:has-text("shared/item") >> text=Revert').count(), 0);
+
+  await page.click('tr:has-text("3 put") >> text=Values');
+  await until('three diffs', async () => await page.locator('.diff:has-text("second")').count() === 3);
+  await page.click('tr:has-text("3 put") >> text=Revert');
+  await page.waitForSelector('dialog:has-text("not atomic"):has-text("you may not read all keys")');
+  await page.click('dialog button:text-is("Revert")');
+  await page.waitForSelector('text=3 keys reverted.');
+  const values = await Promise.all(keys.map(async key => (await team.call('GET', `v1/kv/${key}`)).value));
+  assert.deepEqual(values, ['first', 'first', 'first', 'second']);
+
+  await page.fill('main input.field', 'foreign/');
+  await page.press('main input.field', 'Enter');
+  await page.waitForSelector('text=You do not have permission to read any keys with this prefix.');
+  await close(page);
+  await team.stop();
+});
+
+test('the other views serve a team member, and follow a change of their role', async () => {
+  const { team, token } = await teamCluster();
+  for (const name of ['shop/job', 'cart-job', 'shared/job', 'ops/banner', 'foreign/job']) await team.call('POST', `v1/locks/${name}`, { ttl: '1h' });
+  for (const prefix of ['shop/', 'shared/', 'foreign/']) await team.call('PUT', `v1/prefixes?prefix=${prefix}`, { max_keys: 100 });
+  const page = await openAs(token, team.url(0));
+  await page.waitForSelector('.raft');
+  await page.waitForSelector('.events li');
+
+  await page.click('nav >> text=Locks');
+  await shows(page, 'tbody td.mono', ['cart-job', 'ops/banner', 'shared/job', 'shop/job']);
+  await shows(page, 'tr:has(button:text("Release")) td.mono', ['cart-job', 'ops/banner', 'shop/job']);
+  await page.click('tr:has-text("ops/banner") button');
+  await page.click('dialog button:has-text("Release the lock")');
+  await page.waitForSelector('h1:text-is("3 locks are held.")');
+
+  await page.click('nav >> text=Limits');
+  await page.waitForSelector('[data-label=Size]');
+  assert.deepEqual((await page.locator('tbody td.mono').allInnerTexts()).map(text => text.split(/\s/)[0]), ['shared/', 'shop/']);
+  await page.click('nav >> text=Load');
+  await page.waitForSelector('text=Only administrators can see the load');
+  await page.click('nav >> text=Access');
+  await page.waitForSelector('text=Your roles: shop.');
+  await page.waitForSelector('tr:has(:text-is("shared/")) [data-label=May]:text-is("read")');
+  await page.waitForSelector('td:text-is("ops/banner (exactly)")');
+  assert.deepEqual(page.wrong, []);
+
+  await page.click('nav >> text=Keys');
+  await team.call('PUT', 'v1/roles/more', { allow: [{ prefix: 'foreign/', can: ['read'] }], members: ['mia'] });
+  await page.waitForSelector('[role=treeitem]:has-text("foreign/")');
+  await close(page);
+  await team.stop();
+});
+
+test('a visitor who may read without a token can sign in to write', async () => {
+  const { team, token } = await teamCluster();
+  await team.call('PUT', 'v1/roles/anonymous', { allow: [{ prefix: 'shop/', can: ['read'] }] });
+  const page = await open(`${team.url(0)}#/keys/shop/flags/item`);
+  await page.waitForSelector('text=You may read this key, but not change it.');
+  await page.click('header button:text-is("Sign in")');
+  await signIn(page, token);
+  await page.waitForSelector('button:text-is("Save")');
+  await shows(page, 'header button:text("Sign")', ['Sign out']);
+
+  // Without authentication, there is nothing to sign in to.
+  await page.goto(`${cluster.url(0)}#/keys/shop/config`);
+  await page.waitForSelector('button:text-is("Save")');
+  await shows(page, 'header button:text("Sign")', []);
+  await close(page);
+  await team.stop();
+});
+
+/** Starts a cluster that trusts an identity provider. `issue` returns a token for ann, whose two groups have one prefix each. */
+async function ssoCluster() {
+  const { publicKey, privateKey } = generateKeyPairSync('rsa', { modulusLength: 2048 }), url = 'https://sso.example.com';
+  const keys = JSON.stringify({ keys: [{ ...publicKey.export({ format: 'jwk' }), kid: 'one', alg: 'RS256', use: 'sig' }] });
+  const sso = await Cluster.secured(['--issuers', JSON.stringify({ sso: { url, audience: 'balsa', groups_claim: 'groups', keys } })]);
+  const groups = ['cart', 'shop'];
+  for (const group of groups) await sso.call('PUT', `v1/roles/${group}`, { allow: [{ prefix: `${group}/`, can: ['read', 'write'] }], members: [`group:sso:${group}`] });
+
+  const issue = (changes = {}) => {
+    const claims = { iss: url, aud: 'balsa', sub: 'ann', groups, exp: Math.floor(Date.now() / 1000) + 600, ...changes };
+    const signed = [{ alg: 'RS256', kid: 'one' }, claims].map(part => Buffer.from(JSON.stringify(part)).toString('base64url')).join('.');
+    return `${signed}.${sign('sha256', Buffer.from(signed), privateKey).toString('base64url')}`;
+  };
+  return { sso, issue };
+}
+
+test("an identity provider's token is pasted with its Bearer prefix", async () => {
+  const { sso, issue } = await ssoCluster(), page = await open(`${sso.url(0)}#/keys`);
+  await signIn(page, issue({ aud: 'other' }));
+  await page.waitForSelector('dialog:has-text("was not accepted"):has-text("audience")');
+  await signIn(page, ` Bearer ${issue()} `);
+  await page.waitForSelector('text=Signed in as sso:ann');
+  await shows(page, '[role=treeitem] .name', ['cart/', 'shop/']);
+  await close(page);
+  await sso.stop();
+});
+
+test('behind a proxy that passes a token, the console needs none of its own', async t => {
+  const { sso, issue } = await ssoCluster(), added = { authorization: `Bearer ${issue()}` };
+  const server = await proxy('/balsa/', sso.url(0, ''), added);
+  t.after(() => { server.closeAllConnections(); server.close(); });
+  const host = `127.0.0.1:${server.address().port}`;
+  added.host = host; // an ingress keeps the browser's Host header
+  const page = await open(`http://${host}/balsa/ui/#/keys`);
+  await page.waitForSelector('text=Signed in as sso:ann');
+  await shows(page, '[role=treeitem] .name', ['cart/', 'shop/']);
+  await shows(page, 'dialog, header button:text("Sign")', []);
+
+  await newKey(page, 'shop/limit');
+  await page.fill('textarea', '5');
+  await page.press('textarea', 'Control+s');
+  await page.waitForSelector('.toast:has-text("Saved")');
+  assert.equal((await sso.call('GET', 'v1/history?key=shop/limit')).revisions[0].author, 'sso:ann');
+
+  added.authorization = `Bearer ${issue({ exp: Math.floor(Date.now() / 1000) - 3_600 })}`;
+  await page.waitForSelector('dialog:has-text("expired"):has-text("reload the page")');
+  await close(page);
+  await sso.stop();
+});
+
+test('a new key is stored as JSON or as plain text', async () => {
+  const page = await open(`${cluster.url(0)}#/keys`);
+  for (const [key, choice, text, type] of [
+    ['new/motd', 'Plain text', 'Grüße, "all"\n', 'text/plain'],
+    ['new/digits', 'Plain text', '007', 'text/plain'],
+    ['new/flag', null, 'false', 'application/json'],
+    ['new/app.yaml', null, 'port: 80\n', 'text/plain'],
+  ]) {
+    await newKey(page, key);
+    await page.fill('textarea', text);
+    if (choice) await page.selectOption('[aria-label="Store as"]', choice);
+    await page.click('button:text-is("Save")');
+    await page.waitForSelector('#standing:has-text("as saved")');
+    const stored = await fetch(cluster.url(0, `v1/kv/${key}?raw`));
+    assert.deepEqual([await stored.text(), stored.headers.get('content-type')], [text, type]);
+  }
+  await close(page);
+});
+
+test('a file that no longer parses is saved only after a warning', async () => {
+  const stored = async key => (await cluster.call('GET', `v1/kv/${key}`)).value;
+  const putText = (key, body) => fetch(cluster.url(0, `v1/kv/${key}`), { method: 'PUT', headers: { 'Content-Type': 'text/plain' }, body });
+  await putText('files/text.yaml', '{}');
+  await putText('files/text.json', '{}');
+  await cluster.put('files/string.YML', '{}');
+
+  const page = await open('about:blank');
+  for (const [key, broken] of [['files/text.yaml', 'a: 1\n b: 2\n'], ['files/string.YML', 'a: 1\na: 2\n'], ['files/text.json', '{\n"a" 1}']]) {
+    await page.goto(`${cluster.url(0)}#/keys/${key}`);
+    await page.fill(`article:has(h1:text-is("${key}")) textarea`, broken);
+    await page.waitForSelector('#standing:has-text("Line 2:")');
+    await page.press('textarea', 'Control+s');
+    await page.click('dialog:has-text("may not be valid"):has-text("Line 2:") >> text=Cancel');
+    assert.equal(await stored(key), '{}');
+
+    await page.click('button:text-is("Save")');
+    await page.click('dialog >> text=Save anyway');
+    await page.waitForSelector('#standing:has-text("as saved")');
+    assert.equal(await stored(key), broken);
+  }
+
+  // Several documents, merge keys and an application's own tags are valid.
+  const valid = 'base: &base {a: !Ref x, b: !Join [c, d], e: !!binary aGk=}\nmore:\n  <<: *base\n  url: ${URL:none}\n---\n? [k]\n: !Map {f: 1}\n';
+  await page.goto(`${cluster.url(0)}#/keys/files/text.yaml`);
+  await page.fill('article:has(h1:text-is("files/text.yaml")) textarea', valid);
+  await page.press('textarea', 'Control+s');
+  await until('it is saved without a question', async () => await stored('files/text.yaml') === valid);
+  await close(page);
+});
+
+test("a small cluster shows no size of 0 B, and Locks says that it omits etcd's locks", async () => {
+  const small = await Cluster.start(1);
+  await small.put('first', 1);
+  const page = await open(small.url(0));
+  await page.waitForSelector('.verdict .facts div:has-text("Keys") dd:text-is("1")');
+  await until('the store is measured', async () => (await small.call('GET', 'v1/cluster')).diagnostics.store_bytes === 0);
+  await page.reload();
+  assert.doesNotMatch(await page.innerText('.verdict .facts'), /\b0 B/);
+
+  await page.click('nav >> text=Locks');
+  await page.waitForSelector('h1:text-is("No lock of the HTTP API is held.")');
+  await page.waitForSelector('text=Locks taken through the etcd API are not listed');
+  await close(page);
+  await small.stop();
 });
 
 test('quotas, sizes and times read as in the CLI, in any time zone', async () => {
