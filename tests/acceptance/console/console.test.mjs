@@ -68,7 +68,8 @@ test('the first render is fast', async () => {
   const took = performance.now() - begun;
   figure(`first picture after ${took.toFixed(0)} ms, ${requests.length} requests and the icon`);
   assert.match(await page.textContent('header .tag'), /^cluster [0-9a-f]{8}$/);
-  assert.ok(requests.length <= 8, requests.join('\n'));
+  // Six files, the cluster's status, its samples and the user's permissions.
+  assert.ok(requests.length <= 9, requests.join('\n'));
   assert.ok(took <= 1_000, `${took} ms`);
   await close(page);
 });
@@ -485,7 +486,8 @@ test('a team member browses, finds and edits the keys of all their prefixes', as
 
 test('a team member sees and reverts the changes of all their prefixes', async () => {
   const { team, token } = await teamCluster(), keys = ['cart-eu/item', 'ops/banner', 'shop/flags/item', 'foreign/item'];
-  await team.call('POST', 'v1/txn', { then: keys.map(key => ({ put: { key, value: 'second' } })) });
+  const then = keys.map(key => ({ put: { key, value: 'second' } }));
+  await team.call('POST', 'v1/txn', { then });
   const page = await openAs(token, `${team.url(0)}#/changes`);
   await shows(page, 'tbody td.mono', ['cart-eu/item, ops/banner, shop/flags/item', 'ops/banner', 'shared/item', 'cart-eu/item', 'shop/flags/item']);
   assert.equal(await page.locator('tr:has-text("shared/item") >> text=Revert').count(), 0);
