@@ -88,10 +88,7 @@ impl<T: Tickets> Engine<T> {
     pub(super) fn maybe_release_memory(&mut self) {
         match self.load.take_due_step(self.now_ms) {
             Some(IdleStep::Flush) => self.effects.push(Effect::Flush),
-            Some(IdleStep::Release) => {
-                self.release_replicated_log(self.retention.durable());
-                self.effects.push(Effect::ReleaseMemory);
-            }
+            Some(IdleStep::Release) => self.effects.push(Effect::ReleaseMemory),
             None => {}
         }
     }

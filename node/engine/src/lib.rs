@@ -393,7 +393,7 @@ impl<T: Tickets> Engine<T> {
         self.maybe_raise_level();
         self.maybe_transfer_for_disk_space();
 
-        self.release_replicated_log(self.retention.flushed_before());
+        self.release_replicated_log();
         self.maybe_release_memory();
 
         // Republish the node's status, because its log indexes and replication lag change constantly.

@@ -22,11 +22,13 @@ use balsa_raft::{Entry, Index, NodeId};
 /// The maximum size of an archive file, which bounds the delay of log writes. A flush that releases more
 /// fills further files after the next log writes.
 const FILE_BYTES_MAX: usize = 48 << 20;
+/// The time without a flush after which a full segment causes one, in ms. A busy store flushes sooner by itself.
+const QUIET_FLUSH_MS: u64 = 5_000;
 
 impl<T: Tickets> Engine<T> {
     /// Drops old log entries after the store has become durable up to `index`.
     pub(super) fn handle_flushed(&mut self, index: Index) {
-        self.retention.note_flush(index);
+        self.retention.note_flush(index, self.now_ms);
         self.release_flushed_log();
     }
 
@@ -50,11 +52,35 @@ impl<T: Tickets> Engine<T> {
             if durable < wanted && durable < self.raft.first_index() {
                 self.flush_if_it_fits();
             }
+        } else if self.is_segment_waiting_for_flush() {
+            self.flush_if_it_fits();
         }
 
         if is_short && space.log_directory_bytes / segment_bytes > SEGMENTS_MIN {
             self.effects.push(Effect::Log(LogJob::DeleteSpares));
         }
+    }
+
+    /// Returns whether a flush would let the log reuse a full segment, instead of filling a new file with zeros.
+    fn is_segment_waiting_for_flush(&self) -> bool {
+        let durable = self.retention.durable();
+        let needs_flush = durable < self.raft.first_index() && durable < self.raft.applied_index();
+        let is_quiet =
+            !self.hints.history.is_flushing && self.now_ms >= self.retention.flushed_ms() + QUIET_FLUSH_MS;
+        self.has_full_segment() && needs_flush && is_quiet && !self.is_log_kept_for_repair()
+    }
+
+    fn has_full_segment(&self) -> bool {
+        self.disks.own_space().is_some_and(|space| space.log_bytes > self.config.log_segment_bytes)
+    }
+
+    /// Returns whether a repair may have to replay entries that every member has. A complete log can rebuild a
+    /// damaged store, which matters most if no other member can send a snapshot.
+    fn is_log_kept_for_repair(&self) -> bool {
+        let log = self.log_state();
+        let is_alone = self.directory.members.len() <= 1;
+        let is_small = !log.exceeds_margin && (is_alone || !self.has_full_segment());
+        self.repair.is_damaged() || (log.first == Index(1) && is_small)
     }
 
     /// Returns the size up to which the log may grow for members that are running, in bytes.
@@ -83,9 +109,7 @@ impl<T: Tickets> Engine<T> {
     /// Drops the flushed entries that neither this node nor a live peer needs.
     fn release_flushed_log(&mut self) {
         // Releasing less than a segment frees no space.
-        let exceeds_segment =
-            self.disks.own_space().is_some_and(|space| space.log_bytes > self.config.log_segment_bytes);
-        let is_short = exceeds_segment && self.is_log_space_short();
+        let is_short = self.has_full_segment() && self.is_log_space_short();
         if let Some(flushed) = self.retention.releasable_after_flush(self.log_state(), is_short) {
             self.release_up_to(flushed);
         }
@@ -104,16 +128,16 @@ impl<T: Tickets> Engine<T> {
         }
     }
 
-    /// Drops the entries up to a flush once every member has them. The margin is only for members that lag.
-    pub(super) fn release_replicated_log(&mut self, flush: Index) {
-        // A repair may have to replay the log.
-        if self.repair.is_damaged() {
+    /// Drops the flushed entries that every member has. The margin is only for members that lag.
+    pub(super) fn release_replicated_log(&mut self) {
+        let flushed = self.retention.durable().min(self.raft.applied_index());
+        if flushed < self.raft.first_index() || self.is_log_kept_for_repair() {
             return;
         }
-        let Some(flushed) = self.retention.releasable_if_replicated(self.log_state(), flush) else { return };
 
-        let has_entries = |member| self.member_status(member).match_index.is_some_and(|held| held >= flushed);
-        if self.directory.members.iter().all(has_entries) && self.release_log(flushed) {
+        let held = self.directory.members.iter().map(|member| self.member_status(member).match_index);
+        let Some(replicated) = held.min().flatten() else { return };
+        if self.release_log(flushed.min(replicated)) {
             self.drop_archive();
         }
     }

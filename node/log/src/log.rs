@@ -253,7 +253,8 @@ impl Log {
     }
 
     /// Returns a handle with which another thread can create the next segment in advance, or `None` if that
-    /// segment exists or has already been requested. A log that has [`SEGMENTS_MIN`](crate::SEGMENTS_MIN) files adds another in
+    /// segment exists or has already been requested. Until the active segment is half full, the log waits for an older
+    /// one to reuse. A log that has [`SEGMENTS_MIN`](crate::SEGMENTS_MIN) files adds another in
     /// advance only if that leaves `keep_free_bytes` on the disk.
     ///
     /// Without this, the write that fills a segment waits while a new one is zero-filled (tens of

@@ -367,8 +367,15 @@ impl Writer {
         Ok(has_enough_files && !self.segments.can_recycle() && self.free_bytes()? < needed_bytes)
     }
 
-    /// Returns a handle for creating the next segment in the background, or `None` if that segment exists or
-    /// has already been requested.
+    /// Returns whether there is time to wait for the release of an older segment. Filling a new file with zeros
+    /// would write each of its blocks twice.
+    fn may_recycle_soon(&self) -> bool {
+        let has_older_segment = self.state.extents.len() > 1;
+        has_older_segment && !self.segments.can_recycle() && self.active_bytes() < self.active_bytes_left()
+    }
+
+    /// Returns a handle for creating the next segment in the background, or `None` if that segment exists, has
+    /// already been requested, or is not due.
     pub(crate) fn next_segment(&mut self, keep_free_bytes: u64) -> Result<Option<NextSegment>, LogError> {
         // Collect the previously requested segment, if it is finished.
         if let Some(made) = self.next.as_ref().and_then(NextSegment::take_made) {
@@ -380,7 +387,7 @@ impl Writer {
             return Ok(None);
         }
 
-        if self.should_not_grow(keep_free_bytes)? {
+        if self.may_recycle_soon() || self.should_not_grow(keep_free_bytes)? {
             return Ok(None);
         }
 

@@ -23,13 +23,15 @@ pub(crate) struct Retention {
     durable: Index,
     /// The index of the newest flush since this node started.
     last_flush: Index,
+    /// The index of the second-newest flush.
     flushed_before: Index,
+    flushed_ms: u64,
 }
 
 impl Retention {
     /// Creates the state for a store that is durable up to `durable`.
     pub(crate) fn new(durable: Index) -> Retention {
-        Retention { durable, last_flush: Index::ZERO, flushed_before: Index::ZERO }
+        Retention { durable, last_flush: Index::ZERO, flushed_before: Index::ZERO, flushed_ms: 0 }
     }
 
     /// Returns the index up to which the store is durable, and at which its snapshots are taken.
@@ -37,12 +39,13 @@ impl Retention {
         self.durable
     }
 
-    /// Returns the index of the second-newest flush. Under load, only the entries up to it are released.
-    pub(crate) fn flushed_before(&self) -> Index {
-        self.flushed_before
+    /// Returns the time of the newest flush, or 0 if there was none since this node started.
+    pub(crate) fn flushed_ms(&self) -> u64 {
+        self.flushed_ms
     }
 
-    pub(crate) fn note_flush(&mut self, index: Index) {
+    pub(crate) fn note_flush(&mut self, index: Index, now_ms: u64) {
+        self.flushed_ms = now_ms;
         self.flushed_before = std::mem::replace(&mut self.last_flush, index);
         self.durable = self.durable.max(index);
     }
@@ -63,18 +66,6 @@ impl Retention {
         let flushed = if is_low_on_disk { self.durable } else { self.flushed_before };
         Some(flushed.min(log.applied))
     }
-
-    /// Returns the index, at most `flush`, up to which to release the log if every member has those entries.
-    pub(crate) fn releasable_if_replicated(&self, log: LogState, flush: Index) -> Option<Index> {
-        let flushed = flush.min(self.durable).min(log.applied);
-        if flushed < log.first {
-            return None;
-        }
-
-        // A complete log can rebuild a damaged store, so it stays until it outgrows the margin.
-        let is_complete = log.first == Index(1);
-        (!is_complete || log.exceeds_margin).then_some(flushed)
-    }
 }
 
 #[cfg(test)]
@@ -83,8 +74,8 @@ mod tests {
 
     fn flushed_at_10_and_20() -> Retention {
         let mut retention = Retention::new(Index::ZERO);
-        retention.note_flush(Index(10));
-        retention.note_flush(Index(20));
+        retention.note_flush(Index(10), 0);
+        retention.note_flush(Index(20), 0);
         retention
     }
 
@@ -106,23 +97,9 @@ mod tests {
     }
 
     #[test]
-    fn replicated_entries_need_no_margin_unless_the_log_is_complete() {
-        for (log, expected) in [
-            (log(1, 30, false), None),
-            (log(1, 30, true), Some(20)),
-            (log(20, 30, false), Some(20)),
-            (log(21, 30, false), None),
-            (log(2, 15, false), Some(15)),
-        ] {
-            let found = flushed_at_10_and_20().releasable_if_replicated(log, Index(20));
-            assert_eq!(found, expected.map(Index), "{log:?}");
-        }
-    }
-
-    #[test]
     fn a_reloaded_store_keeps_the_entries_after_its_durable_state() {
         let mut retention = flushed_at_10_and_20();
         retention.note_store_replaced(Index(10));
-        assert_eq!(retention.releasable_if_replicated(log(2, 30, true), Index(20)), Some(Index(10)));
+        assert_eq!(retention.releasable_after_flush(log(2, 30, true), true), Some(Index(10)));
     }
 }

@@ -147,12 +147,18 @@ fn entries_that_all_members_have_are_released_within_the_margin() {
     assert_eq!(first, beyond_margin.next(), "one member lacks the entries");
 
     let newest = leading.write(2);
-    for member in [OTHER, LEADER] {
-        leading.accepts(member, newest);
-    }
+    leading.accepts(OTHER, newest);
+    leading.accepts(LEADER, flushed);
     leading.give(Event::Flushed(newest));
     leading.tick();
-    assert_eq!(leading.engine.raft().first_index(), flushed.next(), "the log stays one flush behind");
+    assert_eq!(leading.engine.raft().first_index(), flushed.next(), "the slowest member sets the limit");
+
+    let unflushed = leading.write(2);
+    for member in [OTHER, LEADER] {
+        leading.accepts(member, unflushed);
+    }
+    leading.tick();
+    assert_eq!(leading.engine.raft().first_index(), newest.next(), "the store needs the unflushed entries");
 }
 
 /// Log entries that an installed snapshot covers are not applied individually, so the outcomes of their

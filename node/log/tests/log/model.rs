@@ -164,6 +164,27 @@ fn ready_bytes_fit_without_a_new_segment() {
 }
 
 #[test]
+fn a_segment_that_is_released_in_time_is_reused_instead_of_a_new_file() {
+    for releases in [true, false] {
+        let disk = SimDisk::new();
+        let mut model = Model::new();
+        let mut log = model.create(&disk).unwrap();
+
+        for _ in 0..40 {
+            for step in [Step::Append(1, 100), Step::Sync, Step::Prepare] {
+                model.step(&mut log, step).unwrap();
+            }
+            if releases && log.size_bytes() > SEGMENT_BYTES {
+                model.step(&mut log, Step::Release(0)).unwrap();
+                model.step(&mut log, Step::Sync).unwrap();
+            }
+            assert!(log.ready_bytes() >= SEGMENT_BYTES / 3, "the next segment is late");
+        }
+        assert_eq!(disk.paths().len() == 3, releases, "{:?}", disk.paths());
+    }
+}
+
+#[test]
 fn releases_keep_the_log_bounded() {
     let disk = SimDisk::new();
     let (mut model, log, result) = run(&disk, &script());

@@ -37,6 +37,23 @@ fn entries_that_are_too_small_to_cause_a_flush_get_one() {
     }
 }
 
+/// A sole voter keeps its complete log for longer, because nothing else could repair its store.
+#[test]
+fn a_full_segment_causes_a_flush_unless_the_store_has_just_had_one() {
+    for (voters, log_bytes, since_flush_ms, flushes) in
+        [(3, 101, 5_000, 1), (3, 100, 5_000, 0), (3, 101, 4_999, 0), (1, 101, 5_000, 0)]
+    {
+        let config = EngineConfig { log_margin_bytes: 1_000, ..with_headroom() };
+        let mut node = Node::starting(voters, config).takes_over(voters);
+        stores(&mut node, KEYS, 0);
+        node.engine.retention.note_flush(Index::ZERO, node.now_ms);
+
+        node.now_ms += since_flush_ms;
+        node.give(Event::Space(Space { log_bytes, ..disk(LARGE, KEYS) }));
+        assert_eq!(node.flushes, flushes, "{voters} voters, {log_bytes} bytes, {since_flush_ms} ms");
+    }
+}
+
 #[test]
 fn the_log_shrinks_before_the_disk_is_low() {
     let (mut node, applied) = flushed();
