@@ -23,6 +23,11 @@ pub(super) const ROW_OVERHEAD_BYTES: u64 = 8;
 /// A table is synced in pieces of this size while it is written. One sync of the whole table would delay the
 /// next sync of the Raft log, and with it every client's write.
 const SYNC_BYTES: u64 = 512 << 10;
+/// The size of the block cache for small tables, which are those that fit into it.
+///
+/// Blocks leave a cache only when it is full, even if their table is gone. Small tables are soon replaced, so a
+/// store with few keys would fill the main cache with dead blocks.
+const SMALL_CACHE_BYTES: u64 = 4 << 20;
 
 /// The state that all tables of a tree share.
 pub(super) struct TableFiles {
@@ -31,6 +36,7 @@ pub(super) struct TableFiles {
     pub(super) skipped_tombstones: SkippedTombstones,
     tree_id: TreeId,
     cache: Arc<Cache>,
+    small_cache: Arc<Cache>,
     descriptors: Option<Arc<DescriptorTable>>,
     next_table_id: AtomicU64,
     next_manifest_id: AtomicU64,
@@ -46,6 +52,7 @@ impl TableFiles {
             skipped_tombstones: SkippedTombstones::default(),
             tree_id: opened.id(),
             cache: Arc::clone(&opened.tree_config().cache),
+            small_cache: Arc::new(Cache::with_capacity_bytes(SMALL_CACHE_BYTES)),
             descriptors: opened.tree_config().descriptor_table.clone(),
             next_table_id: AtomicU64::new(
                 version.iter_tables().map(|table| table.id() + 1).max().unwrap_or(0),
@@ -81,7 +88,8 @@ impl TableFiles {
     /// the file itself, which is still in the page cache.
     fn open_written(&self, path: &Path, written: Checksum) -> lsm_tree::Result<Table> {
         let checksum = Checksum::from_raw(hash(File::open(path)?, &mut |_| Ok(()))?);
-        let cache = Arc::clone(&self.cache);
+        let is_small = fs::metadata(path)?.len() < SMALL_CACHE_BYTES;
+        let cache = Arc::clone(if is_small { &self.small_cache } else { &self.cache });
         let descriptors = self.descriptors.clone();
 
         // The table's filters and indexes are not pinned in memory, so that memory use does not grow with the

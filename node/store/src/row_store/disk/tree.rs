@@ -26,8 +26,8 @@ use super::version::{KeySpan, LAST_LEVEL, Run, Version, max_key, min_key};
 use super::{directory, pointer};
 use crate::row_store::Change;
 
-/// The size of the block cache.
-const CACHE_BYTES: u64 = 24 << 20;
+/// The size of the main block cache.
+const CACHE_BYTES: u64 = 20 << 20;
 /// The maximum number of table files that are kept open for reads. macOS allows a process only 256 files by
 /// default.
 const OPEN_TABLES_MAX: usize = if cfg!(target_os = "macos") { 150 } else { 900 };
