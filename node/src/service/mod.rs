@@ -41,6 +41,7 @@ mod level_origin;
 mod limits;
 mod listener;
 mod lock_kinds;
+mod lock_review;
 mod locks;
 mod login;
 mod long_reads;
