@@ -78,6 +78,10 @@ impl Output {
         self.is_terminal
     }
 
+    pub(super) fn is_json(&self) -> bool {
+        self.format == Format::Json
+    }
+
     /// Prepares a key or other user data for standard output: escapes control characters on a terminal, but
     /// not in a pipe.
     pub(super) fn text<'a>(&self, text: &'a str) -> Cow<'a, str> {
