@@ -11,7 +11,6 @@ use anyhow::{Context as _, anyhow, bail};
 use balsa_log::ScratchDisk;
 use balsa_tls::{ca_certificates, jwt, new_key};
 use clap::Args;
-use rustix::process::{getpid, getppid, getsid};
 use std::fs;
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -50,7 +49,7 @@ impl Throwaway {
     /// other nodes.
     pub fn prepare(args: &ThrowawayArgs) -> anyhow::Result<Throwaway> {
         let parent = std::os::unix::process::parent_id();
-        if is_orphan() {
+        if is_orphan(parent) {
             bail!("the parent process has already ended; start the node from the process that uses it");
         }
         let directory = Directory::create()?;
@@ -120,9 +119,19 @@ impl Throwaway {
 
 /// Returns whether this process was adopted because its parent ended. A real parent is in the same session,
 /// unless it has started this process in a new one.
-fn is_orphan() -> bool {
-    let Ok(session) = getsid(None) else { return false };
-    session != getpid() && getsid(getppid()).is_ok_and(|parents| parents != session)
+fn is_orphan(parent: u32) -> bool {
+    let own = std::process::id();
+    match (session_of(own), session_of(parent)) {
+        (Some(session), Some(parents)) => session != own && session != parents,
+        _ => false,
+    }
+}
+
+/// Returns the session of a process. `rustix::process::getsid` cannot return 0, which is the session of init.
+fn session_of(process: u32) -> Option<u32> {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    let (_name, fields) = stat.rsplit_once(") ")?;
+    fields.split(' ').nth(3)?.parse().ok()
 }
 
 /// Returns the settings of a single node that starts and stops without waiting for anybody.

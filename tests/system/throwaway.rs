@@ -76,7 +76,7 @@ async fn a_name_that_both_kinds_of_locks_use_gets_a_warning() -> Outcome<()> {
         curl -fs "$etcd/v3/lease/grant" -d '{"TTL": 600, "ID": 171}' >/dev/null
         curl -fs "$etcd/v3/lock/lock" -d '{"name": "YS9i", "lease": 171}' >/dev/null
         "$balsa" put c/ab 1 >/dev/null
-        warnings lock a/b -- true; warnings elect a/b 1 -- true; warnings locks
+        warnings lock a/b -- true; warnings elect a/b --value 1 -- true; warnings locks
         warnings lock a -- true; warnings lock c -- true
 
         "$balsa" lock d -- curl -fs "$etcd/v3/lock/lock" -d '{"name": "ZA==", "lease": 171}' >/dev/null
