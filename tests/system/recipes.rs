@@ -166,8 +166,10 @@ async fn a_resumed_node_does_not_release_a_granted_lock() -> Outcome<()> {
         let request = Request { method: "POST", path: "/v1/locks/l", headers: &[], body };
         Connection::new(address).send(request, WAIT_TIMEOUT).await
     });
+    // The leader knows the waiter first. If its node is paused before it does too, the outcome is unknown.
     eventually("a place in the queue", WAIT_TIMEOUT, async || {
-        Ok((waiting_for(&client, "l").await? == (true, 1)).then_some(()))
+        let state: LockState = cluster.request_ok(sleeper, Request::get("/v1/locks/l")).await?.json()?;
+        Ok((state.waiting == 1).then_some(()))
     })
     .await?;
     let queued = Instant::now();

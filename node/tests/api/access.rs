@@ -309,8 +309,7 @@ async fn a_read_whose_token_expires_while_it_waits_is_rejected() {
             closed.as_admin("PUT", "/v1/kv/a/1", r#"{"value":"later"}"#).await;
         };
         let (read, ()) = tokio::join!(closed.ask(&short, "GET", target, ""), expire_and_write);
-        assert_eq!(read.0, 401, "{target}");
-        assert!(format!("{:?}", read.1).contains("the token expired"), "{target}: {:?}", read.1);
+        assert_eq!(read, (401, "credentials_invalid".to_owned()), "{target}");
     }
 }
 

@@ -64,10 +64,10 @@ pub fn steps(page: &str) -> Outcome<(Vec<Step>, usize)> {
                         step.output = Some(block);
                     }
                 }
-                "text" | "json" | "yaml" | "mermaid" => {}
+                "text" | "json" | "yaml" | "mermaid" | "python" | "js" => {}
                 other => {
                     return Err(Failure(format!(
-                        "line {}: unknown block type `{other}`: use `sh run`, `sh shown`, `output`, `text`, `json`, `yaml` or `mermaid`",
+                        "line {}: unknown block type `{other}`: use `sh run`, `sh shown`, `output`, `text`, `json`, `yaml`, `mermaid`, `python` or `js`",
                         at + 1
                     )));
                 }
