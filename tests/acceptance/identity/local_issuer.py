@@ -5,6 +5,7 @@ import json
 import ssl
 import threading
 import time
+from urllib.parse import parse_qs
 
 import jwt
 from cluster import PORTS, self_signed
@@ -37,6 +38,9 @@ class LocalIssuer:
         self.ca, self.tls_key = self_signed(test.root, f"issuer-{self.port}")
         self.keys = [Key("first", alg="RS256")]
         self.requests = []
+        self.refresh_tokens = ["first"]
+        self.may_respond = threading.Event()
+        self.may_respond.set()
         self.server = None
         self.start()
         test.addCleanup(self.stop)
@@ -50,16 +54,37 @@ class LocalIssuer:
     def token(self, sub="alice", **more):
         return self.keys[0].sign(self.claims(sub, **more))
 
+    def grant(self, form):
+        """Approves every login. Accepts only the newest refresh token, and responds to it once `may_respond` is set."""
+        if "refresh_token" in form:
+            if form["refresh_token"] != self.refresh_tokens[-1:]:
+                return 400, {"error": "invalid_grant"}
+            self.refresh_tokens.append(str(len(self.refresh_tokens)))
+            self.may_respond.wait()
+        token = self.token(exp=int(time.time()) + 10)
+        return 200, {"token_type": "Bearer", "access_token": token, "expires_in": 10, "refresh_token": self.refresh_tokens[-1]}
+
     def start(self):
         issuer = self
 
         class Handler(http.server.BaseHTTPRequestHandler):
             def do_GET(self):
                 issuer.requests.append(self.path)
-                discovery = {"issuer": issuer.url, "jwks_uri": f"{issuer.url}/keys"}
-                document = {"keys": [key.jwk for key in issuer.keys]} if self.path.endswith("/keys") else discovery
+                paths = {"jwks_uri": "keys", "device_authorization_endpoint": "device", "token_endpoint": "token"}
+                discovery = {"issuer": issuer.url} | {name: f"{issuer.url}/{path}" for name, path in paths.items()}
+                self.respond(200, {"keys": [key.jwk for key in issuer.keys]} if self.path.endswith("/keys") else discovery)
+
+            def do_POST(self):
+                form = parse_qs(self.rfile.read(int(self.headers["Content-Length"])).decode())
+                if self.path.endswith("/device"):
+                    self.respond(200, {"device_code": "d", "user_code": "u", "verification_uri": issuer.url, "expires_in": 60})
+                else:
+                    self.respond(*issuer.grant(form))
+
+            def respond(self, status, document):
                 body = json.dumps(document).encode()
-                self.send_response(200)
+                self.send_response(status)
+                self.send_header("Content-Type", "application/json")
                 self.send_header("Content-Length", str(len(body)))
                 self.end_headers()
                 self.wfile.write(body)

@@ -4,6 +4,7 @@ import base64
 import hashlib
 import hmac
 import json
+import os
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -220,6 +221,26 @@ class Tokens(Test):
 
         # A person who has left the group cannot keep the lock.
         self.assertEqual(post(f"/v1/leases/{lease}/keepalive", issuer.token()).status_code, 403)
+
+    def test_a_command_that_ends_during_a_renewal_keeps_the_login(self):
+        issuer, cluster = self.start()
+        self.allow("shop", "sso:alice")
+        options = {"env": {"HOME": str(self.root), "PATH": os.environ["PATH"]}, "cwd": self.root}
+        script = f"balsa --endpoints {cluster.url()} context add c --ca {cluster.ca} && balsa context use c && balsa login"
+        subprocess.run(script, shell=True, check=True, capture_output=True, **options)
+
+        issuer.may_respond.clear()
+        holder = self.spawn(["balsa", "lock", "shop/l", "--", "sh", "-c", "until [ -e stop ]; do sleep 0.05; done"], **options)
+        wait_for("a refresh", lambda: len(issuer.refresh_tokens) > 1)
+        (self.root / "stop").touch()
+        wait_for("the release", lambda: not cluster.http("GET", "/v1/locks/shop/l", cluster.admin).json().get("holder"))
+        with self.assertRaises(subprocess.TimeoutExpired):
+            holder.wait(0.5)
+
+        issuer.may_respond.set()
+        self.assertEqual(holder.wait(30), 0)
+        [saved] = self.root.glob(".config/**/*.login")
+        self.assertEqual(json.loads(saved.read_text())["refresh_token"], issuer.refresh_tokens[-1])
 
     def test_only_a_role_raises_the_feature_level(self):
         issuer, cluster = self.start(flags=["--feature-level", "8"])
