@@ -63,7 +63,9 @@ async fn a_write_succeeds_on_a_node_that_has_not_applied_the_roles_yet() -> Outc
     let (mut cluster, _folder) = authenticated_cluster().await?;
     cluster.kill_all()?;
     cluster.restart(0)?;
-    eventually("the node to listen", WAIT_TIMEOUT, async || cluster.cluster_view(0).await).await?;
+
+    // A node listens before its engine runs, and rejects writes at once until then.
+    cluster.wait_for_phase(0, balsa_wire::cluster::Phase::Running).await?;
     let address = cluster.address(0).to_owned();
     let write = http::send(&address, Request::put("/v1/kv/a", r#"{"value":1}"#), WAIT_TIMEOUT);
     let restore_quorum = async {
