@@ -13,6 +13,7 @@ const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 const GROUP_BITS: u32 = 0o070;
 
 /// Gives a directory an ACL by which the owner and the group of `model` may read it as they may read `model`.
+#[cfg(feature = "cli")]
 pub(crate) fn admit_readers(model: &Metadata, directory: &Path) -> io::Result<()> {
     const VERSION: u32 = 2;
     const NO_ID: u32 = u32::MAX;
