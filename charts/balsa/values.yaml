@@ -95,7 +95,7 @@ security:
   tlsSecret: ""
   # -- Name of a ConfigMap whose `ca.crt` holds the CA certificates for client certificate authentication (mTLS) on the etcd API
   clientCA: ""
-  # -- OpenID Connect providers whose tokens authenticate people and CI jobs, by name. Each has `url` and `audience`, and
+  # -- OpenID Connect providers that authenticate people and CI jobs, by name. Each has `url` and `audience`, and
   # optionally `nameClaim`, `groupsClaim`, `clientId`, `ca` (PEM text) and `keys` (a JWK set as text). A change restarts the
   # members
   issuers: {}

@@ -134,7 +134,7 @@ fn session_of(process: u32) -> Option<u32> {
     fields.split(' ').nth(3)?.parse().ok()
 }
 
-/// Returns the settings of a single node that starts and stops without waiting for anybody.
+/// Returns the settings of a single node that starts and stops without delays.
 fn settings(data: PathBuf, http: SocketAddr, etcd: SocketAddr, peers: SocketAddr) -> Settings {
     Settings {
         data: Some(data),
@@ -192,7 +192,7 @@ impl Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // Waiting closes the sweeper's input. If somebody has killed the sweeper, the directory is still there.
+        // Waiting closes the sweeper's input. If the sweeper was killed, the directory is still there.
         let _ = self.sweeper.wait();
         let _ = fs::remove_dir_all(&self.path);
     }

@@ -1,10 +1,10 @@
-//! `balsa-node throwaway`, and what a program in another language sees on it.
+//! Tests of `balsa-node throwaway`, and of the etcd API's idempotency keys and lock warnings on such a node.
 
 use balsa_harness::binary;
 use balsa_harness::failure::{Context, Outcome, ensure};
 use tokio::process::Command;
 
-/// Runs a script whose temporary directory is `tmp`, and returns its output.
+/// Runs a script with `tmp` as its temporary directory, and returns its output.
 async fn sh(script: &str) -> Outcome<String> {
     let prelude = r#"set -e; mkdir tmp; export TMPDIR=$PWD/tmp XDG_CONFIG_HOME=$PWD no_proxy='*'
         await() { until eval "$1" >/dev/null 2>&1; do ((SECONDS < 90)) || { echo "never: $1" >&2; exit 1; }; sleep 0.05; done; }"#;

@@ -1,4 +1,4 @@
-//! Token issuers: the OpenID Connect (OIDC) providers whose tokens a cluster accepts.
+//! Token issuers: the OpenID Connect (OIDC) providers that a cluster trusts.
 //!
 //! The node and the Kubernetes tooling share the validation, so that both reject the same settings.
 

@@ -89,14 +89,14 @@ impl Login {
         !(self.received..self.ends - margin).contains(&now_s())
     }
 
-    /// Returns whether the provider should be asked now. After a failure, all processes pause.
+    /// Returns whether a refresh is allowed now. After a failure, all processes pause.
     fn may_refresh(&self) -> bool {
         let has_just_failed =
             self.failure.as_ref().is_some_and(|(at, _)| (*at..at + RETRY_S).contains(&now_s()));
         self.refresh_token.is_some() && !has_just_failed
     }
 
-    /// Asks the provider for a new token, and records the outcome. The guard delays the process's exit.
+    /// Requests a new token from the provider, and records the outcome. The guard delays the process's exit.
     async fn refresh(&mut self) -> Option<MutexGuard<'static, ()>> {
         let refresh_token = self.refresh_token.clone()?;
         let oauth = Oauth::discover(&self.issuer).await;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// An identity provider whose tokens this node accepts.
+/// An identity provider that this node trusts.
 pub struct Issuer {
     name: String,
     settings: IssuerSettings,
@@ -84,7 +84,7 @@ impl Issuer {
         issuer.audience.clone_from(audience);
         issuer.client_id.clone_from(if client_id.is_empty() { audience } else { client_id });
 
-        // Anybody may read this, and a file can contain a private key besides its certificates.
+        // This is served without authentication, and a file can contain a private key besides its certificates.
         issuer.ca = self.ca().ok().flatten().map(|pem| certificates_in(&pem));
         issuer
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Notify, watch};
 
-/// The pause after a fetch that has failed or that a token has caused. Anybody can make up a key ID, so this
+/// The pause after a fetch that has failed or that a token has caused. Key IDs are untrusted input, so this
 /// limits the requests to the issuer.
 const FETCH_PAUSE: Duration = Duration::from_secs(10);
 
@@ -135,7 +135,7 @@ impl<V> SigningKeys<V> {
         read(self.verifier.load().as_ref()?)
     }
 
-    /// Verifies a token with `check`, and asks for the keys again if it needs an unknown one.
+    /// Verifies a token with `check`, and triggers a fetch if its key is unknown.
     pub(in crate::service) fn verify<T>(
         &self,
         token: &str,
