@@ -53,6 +53,11 @@ reference:
 chart:
     python3 charts/readme.py
 
+# Regenerate the crates' licence notices (needs `cargo install --locked --features cli cargo-about`)
+[group('generate')]
+licenses:
+    cargo about generate --locked --workspace --fail --config deploy/licenses/about.toml deploy/licenses/crates.hbs | tr -d '\r' >deploy/licenses/crates.txt
+
 # Run an acceptance suite, or list them; most take --quick
 [group('verify')]
 acceptance *args:
