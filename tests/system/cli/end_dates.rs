@@ -42,8 +42,9 @@ async fn every_member_knows_of_a_token_that_another_has_seen_also_after_a_restar
         await "get 2 /metrics | grep -x 'balsa_credentials_expiring{kind=\"token\"} 0'""#;
     assert_eq!(sh(&cluster, &keys, script).await?, "0\n0\n2\n");
 
-    let list = r#"await "on 1 token list | grep 'other.*last used'"
-        on 1 token list | cut -f 2- | sed 's/ 20[^[:space:]]*Z//g'"#;
+    let list = r#"list() { on-terminal "$balsa --endpoints https://${nodes[1]} token list" </dev/null | tr -d '\r'; }
+        await "list | grep 'other.*last used'"
+        list | cut -f 2- | sed 's/ 20[^[:space:]]*Z//g'"#;
     let expected =
         "idle\tended\tcreated\tno use seen\nother\t89d\tcreated\tlast used\nweb\t89d\tcreated\tno use seen\n";
     let saved = (0..3).map(|node| cluster.argument(node, "--data")).collect::<Outcome<Vec<_>>>()?;
@@ -56,6 +57,10 @@ async fn every_member_knows_of_a_token_that_another_has_seen_also_after_a_restar
     (0..3).try_for_each(|node| cluster.restart(node))?;
     cluster.wait_until_all_are_ready().await?;
     assert_eq!(sh(&cluster, &keys, list).await?, expected);
+
+    // Scripts get the columns and the unit of earlier releases.
+    let piped = "on 1 token list | cut -f 2-; BALSA_TOKEN=$(cat other) on 1 whoami | cut -f 3";
+    assert_eq!(sh(&cluster, &keys, piped).await?, "idle\tended\nother\t2159h\nweb\t2159h\nfor 2159h\n");
     Ok(())
 }
 
