@@ -33,6 +33,10 @@ the rollout would then delete a member's Pod that it cannot recreate. Values kep
   {{- end -}}
   {{- $names = append $names .name -}}
 
+  {{- if .restartPolicy -}}
+    {{- fail (printf "the sidecar %s has a restartPolicy, but sidecars are ordinary containers that always restart: remove it" .name) -}}
+  {{- end -}}
+
   {{- if eq .name (get ($values.podAnnotations | default dict) "kubectl.kubernetes.io/default-container" | toString) -}}
     {{- fail (printf "podAnnotations makes the sidecar %s the default container, but the commands that Balsa prints must reach the node: remove that annotation, and use `kubectl -c %s`" .name .name) -}}
   {{- end -}}
@@ -60,6 +64,12 @@ the rollout would then delete a member's Pod that it cannot recreate. Values kep
     {{- if hasPrefix (print $own.mountPath "/") (print (print "/" .mountPath | clean) "/") -}}
       {{- fail (printf "extraVolumeMounts has the path %s, which would hide files of the volume %s: choose a path outside %s" .mountPath $own.name $own.mountPath) -}}
     {{- end -}}
+  {{- end -}}
+{{- end -}}
+
+{{- range $extraMounts -}}
+  {{- if has (print "/" .mountPath | clean) (list "/" "/balsa" "/balsa-node" "/balsa-deploy") -}}
+    {{- fail (printf "extraVolumeMounts has the path %s, which would hide a program of the image: choose another path" .mountPath) -}}
   {{- end -}}
 {{- end -}}
 

@@ -179,6 +179,11 @@ class Values(unittest.TestCase):
             (mounts("/var/lib//balsa/data"), "hide files of the volume data"),
             (mounts("/etc/balsa/tls") | {"security": {"tlsSecret": "a"}}, "hide files of the volume tls"),
             (mounts("/a", "/a/"), "/a/ twice"),
+            (mounts("/"), "hide a program of the image"),
+            (mounts("/balsa/"), "hide a program of the image"),
+            (sidecar(volumeMounts=[mount("/a", "data") | {"subPath": "/b"}]), "subPath"),
+            (sidecar(restartPolicy="Always"), "agent has a restartPolicy"),
+            (sidecar(ports=[{"containerPort": 1, "name": "prometheus-metrics"}]), "ports.0.name"),
             ({"sidecars": [{"name": "agent"}]}, "image"),
             ({"sidecars": [SIDECAR, SIDECAR]}, "agent, which another container"),
             (sidecar(name="balsa"), "balsa, which another container"),
@@ -201,6 +206,10 @@ class Notes(unittest.TestCase):
         self.assertIn("kubectl -n ns describe statefulset/balsa\n  kubectl -n ns describe resourcequota\n", notes)
         self.assertIn("--set resources.limits.cpu=2\n", notes)
         self.assertNotIn("no CPU limit", Release({"resources": {"limits": {"cpu": 2}}}).notes)
+
+    def test_their_commands_have_no_comments_which_zsh_would_run(self):
+        for release in Release({}), Release({}, "--values", ALL), Release({"replicaCount": 0, "initialSize": 3}):
+            self.assertNotRegex(release.notes, r"\s#")
 
     def test_they_say_that_a_sidecar_can_suspend_local_access(self):
         closed = {"security": {"closed": True}}
