@@ -6,8 +6,10 @@
 //! that need no cluster.
 
 use balsa_harness::binary;
+use balsa_harness::cluster::eventually;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
 use balsa_harness::k8s::{Lab, NAME, Namespace, Release, chart, released_chart, run_command};
+use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -190,6 +192,7 @@ pub(crate) async fn run() -> Outcome<String> {
         Namespace::with("balsa-dependency", as_dependency).await?,
         Namespace::with("balsa-rendered", apply_twice).await?,
         Namespace::with("balsa-notes", check_notes).await?,
+        Namespace::with("balsa-extras", with_extras_under_a_quota).await?,
     ];
     for commit in RELEASED {
         let upgrade = async |namespace: &Namespace| upgrade_from(namespace, commit).await;
@@ -285,6 +288,53 @@ async fn check_notes(namespace: &Namespace) -> Outcome<String> {
     let pod = release.wait_until_healthy(1, ROLLOUT_LIMIT).await?;
     ensure(release.rejects_anonymous(&pod.name, "v1/cluster").await, || "authentication is off".to_owned())?;
     Ok("notes fit a restore and existing volumes".to_owned())
+}
+
+/// Installs the chart with a sidecar, an extra volume and annotations under a quota that rejects the Pod, and
+/// then follows the advice in the notes.
+async fn with_extras_under_a_quota(namespace: &Namespace) -> Outcome<String> {
+    namespace.kubectl(&["create", "quota", "cpu", "--hard=limits.cpu=8"]).await?;
+    let mounts = json!([{"name": "shared", "mountPath": "/shared"}]);
+    let sidecar = json!({
+        "name": "sync",
+        "image": namespace.lab().image(),
+        "imagePullPolicy": "Never",
+        "command": ["/balsa", "sync", "app/", "/shared/app"],
+        "volumeMounts": mounts,
+        "resources": {"limits": {"cpu": "100m"}},
+        "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
+    });
+    let settings = [
+        "replicaCount=1",
+        "persistence.annotations.tier=gold",
+        "commonAnnotations.team=shop",
+        r#"--set-json=extraVolumes=[{"name":"shared","emptyDir":{}}]"#,
+        &format!("--set-json=extraVolumeMounts={mounts}"),
+        &format!("--set-json=sidecars=[{sidecar}]"),
+    ];
+    let release = Release::install(namespace, &settings).await?;
+
+    eventually("the quota to reject the Pod", LIMIT, async || {
+        let events = namespace.kubectl(&["describe", "statefulset", NAME]).await?;
+        Ok(events.contains("must specify limits.cpu").then_some(()))
+    })
+    .await?;
+    ensure_contains(&release.notes().await?, "--set resources.limits.cpu=2")?;
+    release.upgrade(&["resources.limits.cpu=2"]).await?;
+    let pod = release.wait_until_healthy(1, ROLLOUT_LIMIT).await?;
+
+    // The sidecar writes a key to a file, which the node's container then reads.
+    let balsa = ["exec", &pod.name, "--", "/balsa"];
+    namespace.kubectl(&[&balsa[..], &["put", "app/a.json", r#"{"b":1}"#]].concat()).await?;
+    let import = [&balsa[..], &["import", "copy/", "/shared/app/a.json"]].concat();
+    eventually("the sidecar's file", LIMIT, async || Ok(namespace.kubectl(&import).await.ok())).await?;
+
+    let annotations = async |object: &str| {
+        namespace.kubectl(&["get", object, "--output=jsonpath={.metadata.annotations}"]).await
+    };
+    ensure_contains(&annotations(&format!("pvc/data-{NAME}-0")).await?, r#""tier":"gold""#)?;
+    ensure_contains(&annotations(&format!("service/{NAME}")).await?, r#""team":"shop""#)?;
+    Ok("with a sidecar under a quota".to_owned())
 }
 
 /// Upgrades from a released chart and reuses that chart's values, which lack every setting added since the
