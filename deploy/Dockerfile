@@ -32,7 +32,7 @@ RUN mkdir /empty
 FROM scratch
 LABEL org.opencontainers.image.title="balsa" \
       org.opencontainers.image.description="A strongly consistent, replicated key-value store" \
-      org.opencontainers.image.licenses="MIT" \
+      org.opencontainers.image.licenses="MIT AND Apache-2.0 AND LGPL-2.1-or-later" \
       org.opencontainers.image.version="0.7.0"
 COPY --from=build /out /
 # The default data directory. A new volume that is mounted here takes over its owner.

@@ -60,7 +60,7 @@ def main(folder, tag, version, out, *env):
             "Labels": {
                 "org.opencontainers.image.title": "balsa",
                 "org.opencontainers.image.description": "A strongly consistent, replicated key-value store",
-                "org.opencontainers.image.licenses": "MIT",
+                "org.opencontainers.image.licenses": "MIT AND Apache-2.0 AND LGPL-2.1-or-later",
                 "org.opencontainers.image.version": version,
             },
         },
