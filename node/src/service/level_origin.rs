@@ -12,7 +12,7 @@ use balsa_wire::verdict::Finding;
 
 /// How long status has a note about a raise that no administrator has asked for.
 const NOTE_MS: u64 = 14 * 86_400_000;
-/// A new cluster that has not left the first level by this time is held there by a setting.
+/// The time by which a new cluster has reached its initial level.
 const INITIAL_RAISE_MS: u64 = 60_000;
 
 /// The cause of a raise.
@@ -22,10 +22,11 @@ pub(super) enum Cause<'a> {
 }
 
 impl Service {
-    /// Records the level of a new cluster once it has one. Returns whether there is nothing left to wait for.
+    /// Records the level of a new cluster, which may reach it in several steps. Returns whether there is
+    /// nothing left to wait for.
     pub(crate) fn observe_initial_level(&self, status: &Status) -> bool {
-        let is_raised = status.feature_level > FIRST_LEVEL;
-        if is_raised && self.gossip.state().known.level.is_none() {
+        let recorded = self.gossip.state().known.level.as_ref().map_or(FIRST_LEVEL, |raise| raise.level);
+        if status.feature_level > recorded {
             let origin = origin_at(Moment::now(status), "the cluster was created at it".to_owned(), false);
             let raise = LevelRaise {
                 level: status.feature_level,
@@ -35,7 +36,7 @@ impl Service {
             };
             self.gossip.observe(Facts { level: Some(raise), ..Facts::default() });
         }
-        is_raised || status.cluster_time_ms > INITIAL_RAISE_MS
+        status.cluster_time_ms > INITIAL_RAISE_MS
     }
 }
 
@@ -109,5 +110,25 @@ fn describe(operation: &Operation) -> &'static str {
         Operation::GrantLease(_) | Operation::KeepLease(_) | Operation::RevokeLease(_) => "a lease",
         Operation::AcquireLock(_) | Operation::ReleaseLock(_) => "a lock",
         _ => "a write",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::state::tests::service_without_engine;
+
+    #[tokio::test]
+    async fn a_new_cluster_records_the_last_step_towards_its_initial_level() {
+        let service = service_without_engine();
+        let at =
+            |cluster_time_ms, feature_level| Status { cluster_time_ms, feature_level, ..Status::default() };
+
+        assert!(!service.observe_initial_level(&at(1_000, 3)));
+        assert!(!service.observe_initial_level(&at(2_000, 7)));
+        assert!(service.observe_initial_level(&at(INITIAL_RAISE_MS + 1, 7)));
+
+        let raise = service.gossip.state().known.level.clone().unwrap();
+        assert_eq!((raise.level, raise.cluster_ms), (7, 2_000));
     }
 }
