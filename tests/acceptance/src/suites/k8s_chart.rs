@@ -299,7 +299,7 @@ async fn with_extras_under_a_quota(namespace: &Namespace) -> Outcome<String> {
         "name": "sync",
         "image": namespace.lab().image(),
         "imagePullPolicy": "Never",
-        "command": ["/balsa", "sync", "app/", "/shared/app"],
+        "command": ["/balsa", "sync", "app/", "/shared/app/"],
         "volumeMounts": mounts,
         "resources": {"limits": {"cpu": "100m"}},
         "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
