@@ -50,6 +50,9 @@ async fn post(address: &str, path: &str, body: &Value) -> Outcome<Value> {
     response.context(format!("call {path}"))?.ensure_success(path)?.json()
 }
 
+/// The fields that are not part of the store: running times, and what the members have observed of a token.
+const NOT_STORED: [&str; 4] = ["remaining_ms", "held_ms", "created_ms", "last_used_ms"];
+
 /// Everything that clients can read from a cluster.
 #[derive(Debug)]
 pub(super) struct Contents {
@@ -81,7 +84,7 @@ impl Contents {
             let mut list = get(&format!("/v1/{name}")).await?[name].as_array().cloned().unwrap_or_default();
             ensure(!list.is_empty(), || format!("the cluster has no {name}"))?;
             for entry in list.iter_mut().filter_map(Value::as_object_mut) {
-                entry.retain(|field, _| !["remaining_ms", "held_ms"].contains(&field.as_str()));
+                entry.retain(|field, _| !NOT_STORED.contains(&field.as_str()));
             }
             lists.insert(name, list);
         }
