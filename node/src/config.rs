@@ -382,8 +382,8 @@ settings! {
         restore_from: Location, "BALSA_RESTORE_FROM", "URL";
         /// ID of the cluster to restore, if --restore-from holds backups of clusters that have forked
         restore_cluster: ClusterId, "BALSA_RESTORE_CLUSTER", "ID";
-        /// Start an empty cluster if --restore-from holds no backups, instead of waiting for one
-        /// [default: false]
+        /// Start an empty cluster instead of waiting, if --restore-from holds no backups, or if it is not set
+        /// and --backup-to holds those of an earlier cluster [default: false]
         restore_allow_empty: bool = false, "BALSA_RESTORE_ALLOW_EMPTY", "BOOL";
     }
 

@@ -76,8 +76,8 @@ fn settings_file_of_the_packages() {
     let mut page = "\
 # Configuration of the Balsa node on this machine. To apply a change: systemctl restart balsa
 #
-# As installed, the node is a single-node cluster that only local clients can reach. To set up a
-# cluster of three machines, see docs/operating/machines.md.
+# With these settings, `systemctl enable --now balsa` starts a single-node cluster that only local
+# clients can reach. To set up a cluster of three machines, see docs/operating/machines.md.
 "
     .to_owned();
     let command = ServeArgs::augment_args(clap::Command::new("serve"));

@@ -39,7 +39,7 @@ mod volume;
 use crate::config::Config;
 use crate::data_dir::{DataDirLock, LockError, identity};
 use crate::membership::{self, ControlCall, Member, MembershipSettings, WaitReason};
-use crate::restore::BootstrapRestore;
+use crate::restore::{BootstrapRestore, OldBackups};
 use crate::shell::{self, Arrival, Departure};
 use balsa_engine::Event;
 use balsa_engine::request::Unavailable;
@@ -224,7 +224,8 @@ async fn lock_data(config: &Config, host: &Host, listeners: &Listeners) -> Resul
         key.keep(&dir)?;
     }
 
-    let restore = BootstrapRestore::from_config(config, listeners.key.is_some());
+    let restore = BootstrapRestore::from_config(config, listeners.key.is_some())
+        .or_else(|| OldBackups::from_config(config));
     let settings = MembershipSettings { tls: listeners.tls(), restore, ..config.membership() };
     Ok(LockedData { dir, settings, found_diverged: Arc::default(), _lock: lock })
 }

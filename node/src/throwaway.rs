@@ -148,7 +148,7 @@ fn settings(data: PathBuf, http: SocketAddr, etcd: SocketAddr, peers: SocketAddr
         client_threads: Some(0),
         scrub_interval_ms: Some(0),
         disk_headroom_bytes: Some(0),
-        log_filter: Some("error,balsa_node::service::lock_kinds=warn".to_owned()),
+        log_filter: Some("error".to_owned()),
         ..Settings::default()
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of `balsa-node throwaway`, and of the etcd API's idempotency keys and lock warnings on such a node.
+//! Tests of `balsa-node throwaway`, and of the etcd API's idempotency keys on such a node.
 
 use balsa_harness::binary;
 use balsa_harness::failure::{Context, Outcome, ensure};
@@ -64,23 +64,5 @@ async fn a_secure_node_prints_what_a_client_needs() -> Outcome<()> {
         BALSA_TOKEN=$token "$balsa" increment a
         curl -fs --cacert "$ca" -u ":$token" "$etcd/v3/kv/range" -d '{"key": "YQ=="}' | grep -c MQ=="#;
     assert_eq!(sh(script).await?, "denied\n1\n1\n");
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_name_that_both_kinds_of_locks_use_gets_a_warning() -> Outcome<()> {
-    let script = r#""$node" throwaway >lines 2>log &
-        await '[ -s lines ]'; { read -r url; read -r etcd; } <lines; export BALSA_ENDPOINTS=$url
-        warnings() { "$balsa" "$@" 2>&1 | grep -c 'etcd API' || true; }
-
-        curl -fs "$etcd/v3/lease/grant" -d '{"TTL": 600, "ID": 171}' >/dev/null
-        curl -fs "$etcd/v3/lock/lock" -d '{"name": "YS9i", "lease": 171}' >/dev/null
-        "$balsa" put c/ab 1 >/dev/null
-        warnings lock a/b -- true; warnings elect a/b --value 1 -- true; warnings locks
-        warnings lock a -- true; warnings lock c -- true
-
-        "$balsa" lock d -- curl -fs "$etcd/v3/lock/lock" -d '{"name": "ZA==", "lease": 171}' >/dev/null
-        await 'grep \"d\" log'; grep -c 'do not exclude' log"#;
-    assert_eq!(sh(script).await?, "1\n1\n1\n0\n0\n2\n");
     Ok(())
 }

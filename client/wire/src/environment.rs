@@ -105,7 +105,7 @@ const KNOWN: [&str; 89] = [
 /// Known environment variables that are not settings, without the `BALSA_` prefix: first those that the CLI
 /// sets for child processes, then those that the test suite uses. An entry that ends in `_` matches every
 /// name that starts with the entry.
-const OTHERS: &str = "LEADER_ LOCK_TOKEN PARENT_CONNECTION \
+const OTHERS: &str = "FENCES LEADER_ LEASED_KEYS LOCK_TOKEN PARENT_CONNECTION SUPERVISOR \
     AGE BLESS CLI DEPLOY ETCD IMAGE IMAGE_ KEEP_NAMESPACE MEMBERS MODEL_CASES MUTANT NODE PROMETHEUS \
     PROMTOOL RAFT_ RENEW_OPENAPI SCHEMATHESIS STORE_ TESTDATA TEST_ TORTURE_ WEED";
 

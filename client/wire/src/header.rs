@@ -2,6 +2,9 @@
 
 /// The header with the cluster's ID. Every response from a cluster member has this header.
 pub const CLUSTER: &str = "balsa-cluster";
+/// The IDs of the clusters that this one was restored or recovered from, separated by spaces. Only `/livez` has
+/// this header.
+pub const ANCESTORS: &str = "balsa-ancestors";
 /// The query parameter that names the only cluster that may serve a request.
 pub const EXPECTED_CLUSTER_PARAMETER: &str = "expected_cluster";
 /// The header with the responding node's latest revision, which is at least the revision in the response
@@ -32,6 +35,17 @@ pub const IDEMPOTENCY_REPLAYED: &str = "idempotency-replayed";
 pub const OWNER: &str = "balsa-owner";
 /// The maximum length of the [`OWNER`] header, in bytes.
 pub const OWNER_BYTES_MAX: usize = 256;
+/// The locks that a write needs, separated by spaces. Each is `CLUSTER:TOKEN:NAME`, with a percent-encoded name.
+pub const FENCES: &str = "balsa-fences";
+/// The percent-encoded keys, separated by spaces, that a write must not make permanent.
+pub const LEASED_KEYS: &str = "balsa-leased-keys";
+/// The variables that `balsa lock`, `elect` and `register` set for their command, each with the header in which
+/// a client sends it.
+pub const INHERITED: [(&str, &str); 2] = [(FENCES_VARIABLE, FENCES), (LEASED_KEYS_VARIABLE, LEASED_KEYS)];
+/// The variable with the value of the [`FENCES`] header.
+pub const FENCES_VARIABLE: &str = "BALSA_FENCES";
+/// The variable with the value of the [`LEASED_KEYS`] header.
+pub const LEASED_KEYS_VARIABLE: &str = "BALSA_LEASED_KEYS";
 /// The store revision that a backup captures.
 pub const BACKUP_REVISION: &str = "balsa-backup-revision";
 /// How long a client may rely on the cluster to remember an idempotency key, in milliseconds.

@@ -44,6 +44,24 @@ pub struct LeaseState {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub owner: Option<String>,
+    /// The lease's held and waiting lock requests, oldest first. `GET /v1/leases` omits them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub locks: Option<Vec<LeaseLock>>,
+}
+
+/// A lock that a lease holds or waits for.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct LeaseLock {
+    /// The lock's name.
+    pub name: String,
+    /// The request's fencing token, with which it can be released.
+    pub token: u64,
+    /// The label from the request's `Balsa-Owner` header, or else the caller's name.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub owner: String,
 }
 
 /// The response to `GET /v1/leases`.
@@ -132,7 +150,7 @@ pub struct LockState {
     pub holder: Option<LockHolder>,
     /// The number of requests that are waiting for the lock.
     pub waiting: u64,
-    /// Whether a client of the etcd API holds a lock with the same name. The two do not exclude each other.
+    /// Whether a client of the etcd API holds a lock with this name, which excludes the clients of this API.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held_through_etcd: bool,
 }

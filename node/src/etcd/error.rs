@@ -145,6 +145,13 @@ impl From<RejectReason> for EtcdError {
             .at(Limit::EtcdResultSize),
             RejectReason::LeaseExists => EtcdError::new(Code::FailedPrecondition, "lease already exists"),
             RejectReason::Twice => EtcdError::invalid("duplicate key given in txn request"),
+            RejectReason::HeldThroughHttp => EtcdError::plain(
+                Code::FailedPrecondition,
+                "the lock is held through Balsa's HTTP API, and `balsa locks` shows its holder; try again later",
+            ),
+            RejectReason::HeldThroughEtcd | RejectReason::PermanentKey | RejectReason::LockLost => {
+                EtcdError::unexpected_reply()
+            }
         }
     }
 }

@@ -223,13 +223,13 @@ pub(super) async fn write(
         call.context.service.check_response_budget(call.context.trace.holder())?;
     }
 
-    txn.each(&mut |op| match &op.kind {
-        // A delete of a range without an upper bound goes to the audit log.
-        Some(EtcdOpKind::Delete(delete)) if delete.span.end.as_ref().is_some_and(Bytes::is_empty) => {
-            call.context.audit()
+    // A delete of a range without an upper bound goes to the audit log.
+    txn.each(&mut |op| {
+        if let Some(EtcdOpKind::Delete(delete)) = &op.kind
+            && delete.span.end.as_ref().is_some_and(Bytes::is_empty)
+        {
+            call.context.audit();
         }
-        Some(EtcdOpKind::Put(put)) => call.context.service.review_etcd_put(&put.key, put.lease),
-        _ => {}
     });
 
     match call.apply(Operation::EtcdTxn(txn)).await? {

@@ -129,7 +129,6 @@ impl Router {
 /// Builds the etcd API's router. Some methods have a second JSON gateway path, which older clients use.
 #[rustfmt::skip]
 pub(super) fn router(service: Arc<Service>, port_offset: i32) -> Router {
-    service.expect_etcd_locks();
     let version = Version { etcdcluster: "3.6.0", etcdserver: maintenance::VERSION, storage: maintenance::STORAGE_VERSION };
     let calls = RouterBuilder { service: Arc::clone(&service), port_offset, routes: HashMap::new(), needs_permission: true }
         .unary(Range, "/etcdserverpb.KV/Range /v3/kv/range", range::serve)

@@ -84,6 +84,9 @@ pub(super) enum HttpError {
     /// The `Balsa-Owner` header is invalid.
     #[error("Balsa-Owner must be percent-encoded text of at most 256 bytes")]
     Owner,
+    /// The `Balsa-Fences` or `Balsa-Leased-Keys` header is invalid.
+    #[error("{0}")]
+    Holdings(&'static str),
     /// The `Balsa-Timeout-Ms` header is invalid.
     #[error("Balsa-Timeout-Ms must be a number of milliseconds from {TIMEOUT_MS_MIN} to {TIMEOUT_MS_MAX}")]
     Timeout,
@@ -218,6 +221,7 @@ impl HttpError {
             HttpError::RequestId(_)
             | HttpError::LastEventId
             | HttpError::Owner
+            | HttpError::Holdings(_)
             | HttpError::Timeout
             | HttpError::Body(BodyError::ContentType) => Code::InvalidHeader,
             HttpError::Body(BodyError::TooLarge { .. }) => Code::TooLarge,
@@ -249,13 +253,14 @@ fn service_code(error: &Error) -> Code {
         Error::FutureRevision { .. } => Code::FutureRevision,
         Error::Watch(RegisterError::Closed) => Code::Stopping,
         Error::Watch(RegisterError::Full { .. }) | Error::TooManyConnections => Code::Overloaded,
-        Error::PreconditionFailed { .. } | Error::KeysChanged { .. } | Error::RolesChanged => {
-            Code::PreconditionFailed
-        }
+        Error::PreconditionFailed { .. }
+        | Error::KeysChanged { .. }
+        | Error::RolesChanged
+        | Error::PermanentKey => Code::PreconditionFailed,
         Error::Txn { .. } => Code::InvalidTxn,
-        Error::NoLease { .. } => Code::LeaseNotFound,
+        Error::NoLease { .. } | Error::NotRegistered { .. } => Code::LeaseNotFound,
         Error::LockBusy { .. } => Code::LockBusy,
-        Error::LockLost { .. } => Code::LockLost,
+        Error::LockLost { .. } | Error::Fenced(_) => Code::LockLost,
         Error::NotACounter { .. } => Code::Other, // it has an `ExtraCode`
         Error::QuotaExceeded(_) => Code::StorageFull,
         Error::Limit(limit) => limit_code(*limit),

@@ -44,6 +44,9 @@ impl FromRequestParts<RouteState> for RequestContext {
         if let Some(timeout) = requested_timeout(&parts.headers)? {
             context.limit_timeout(timeout);
         }
+        if !parts.method.is_safe() {
+            context.holdings = super::holdings::parse(service, &parts.headers)?;
+        }
 
         let is_allowed_page = service.console().origins.allow(&parts.headers);
         // The console's files contain no cluster data, so other sites may link to them.

@@ -10,6 +10,7 @@ use crate::service::{RequestContext, Service};
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use balsa_wire::cluster::ReadyAnswer;
+use balsa_wire::header::ANCESTORS;
 
 /// `GET /`: the default health check of load balancers, and the first page that people try.
 pub(super) async fn root(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
@@ -23,14 +24,16 @@ pub(super) async fn root(context: RequestContext, head: RequestHead) -> Result<R
 }
 
 /// Handles `GET /livez`, the liveness probe.
-pub(super) async fn live(context: RequestContext) -> Result<&'static str, HttpError> {
+pub(super) async fn live(context: RequestContext) -> Result<Response, HttpError> {
     liveness(&context.service)
 }
 
-/// Returns the body of `/livez`.
-pub(super) fn liveness(service: &Service) -> Result<&'static str, HttpError> {
+/// Returns the response of `/livez`, from which clients also learn which clusters this one continues.
+pub(super) fn liveness(service: &Service) -> Result<Response, HttpError> {
     service.check_alive()?;
-    Ok("alive\n")
+    let ancestors: Vec<String> = service.status().ancestors.iter().map(ToString::to_string).collect();
+    let header = (!ancestors.is_empty()).then(|| [(ANCESTORS, ancestors.join(" "))]);
+    Ok((header, "alive\n").into_response())
 }
 
 /// Handles `GET /readyz`, the readiness probe.

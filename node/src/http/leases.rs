@@ -14,9 +14,11 @@ use balsa_store::access::{ALL, Scope};
 use balsa_store::command::{
     GrantLease, KeepLease, LeaseActive, LeaseRevoked, Operation, Permission, RevokeLease,
 };
-use balsa_store::{LeaseInfo, View};
+use balsa_store::{LeaseInfo, LockInfo, View};
 use balsa_wire::duration;
-use balsa_wire::leases::{GrantLease as Grant, LeaseAnswer, LeaseState, LeasesAnswer, RevokeAnswer};
+use balsa_wire::leases::{
+    GrantLease as Grant, LeaseAnswer, LeaseLock, LeaseState, LeasesAnswer, RevokeAnswer,
+};
 use bytes::Bytes;
 
 /// The allowed range of a lease's time to live, in milliseconds.
@@ -89,7 +91,7 @@ pub(super) async fn revoke(
     Ok((Revision(ended.revision), Replayed(replayed), Json(response)).into_response())
 }
 
-/// Handles `GET /v1/leases/{id}`, which returns a lease and its keys.
+/// Handles `GET /v1/leases/{id}`, which returns a lease with its keys and locks.
 pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::LEASE_GET)?;
     let lease = number(head.path_parameter())?;
@@ -106,6 +108,9 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         return Err(no_lease().into());
     }
     let found = view.lease(lease).ok_or_else(no_lease)?;
+
+    let may_lock = |name: &Bytes| rights.check(Permission::Lock, Scope::One(name)).is_ok();
+    let locks = view.locks_of_lease(lease).filter(|(name, _)| may_lock(name)).map(describe_lock).collect();
 
     // Listing the lease's keys may be slow after very many keys were cleared, because the scan skips each
     // cleared key.
@@ -125,7 +130,16 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
     let mut response = state(&context, &found, owner);
     response.keys = keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect();
     response.more = more;
+    response.locks = Some(locks);
     Ok((AppliedAge(age_ms), Json(response)).into_response())
+}
+
+fn describe_lock((name, request): (Bytes, LockInfo)) -> LeaseLock {
+    let mut lock = LeaseLock::default();
+    lock.name = String::from_utf8_lossy(&name).into_owned();
+    lock.token = request.token;
+    lock.owner = request.holder;
+    lock
 }
 
 /// Handles `GET /v1/leases`, which lists the leases.

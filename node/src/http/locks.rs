@@ -9,7 +9,7 @@ use super::headers::{AppliedAge, Replayed, Revision};
 use super::leases::{remaining_ms_of, ttl_field};
 use super::query;
 use super::receive;
-use crate::service::{Caller, KeyInterval, LockWaiter, RequestContext};
+use crate::service::{Caller, Error, KeyInterval, LockWaiter, RequestContext};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
@@ -52,8 +52,6 @@ pub(super) async fn acquire(
     let expected = "{\"ttl\"?: \"10s\", \"wait\"?: \"30s\", \"lease\"?: N, \"key\"?: KEY, \"value\"?: JSON}";
     let request: Acquire = body::parse(&write.body, expected)?;
     let command = AcquireLock { holder: owner(&head)?, ..to_command(&context, name, &request)? };
-
-    context.review_http_lock(name).await;
 
     // Join the lock's queue.
     let wait = Duration::from_millis(command.wait_ms);
@@ -191,7 +189,11 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         holder
     });
     state.waiting = view.lock_length(name.as_bytes()).saturating_sub(1);
-    state.held_through_etcd = context.is_held_through_etcd(name).await;
+    if state.holder.is_none() {
+        let (view, name) = (view.clone(), Bytes::copy_from_slice(name.as_bytes()));
+        let is_held = context.read_small(move || view.is_held_through_etcd(&name)).await?;
+        state.held_through_etcd = is_held.map_err(Error::from)?;
+    }
     Ok((AppliedAge(read.age_ms()), Json(state)).into_response())
 }
 

@@ -7,7 +7,8 @@
 //! - `kv`, `range`, `folders`, `txn`, `bulk`, `leases`, `locks`, `history`, `undo`, `watch`, `sessions`,
 //!   `backup`, `cluster`, `usage`, `prefixes`, `top`, `access`, `principals`, `health`, `console`: the
 //!   handlers, one file for each resource.
-//! - [`query`], `conditions`, `expected_cluster`, `request_id`, `moment`, `receive`, `body`: request parsing.
+//! - [`query`], `conditions`, `expected_cluster`, `holdings`, `request_id`, `moment`, `receive`, `body`: request
+//!   parsing.
 //! - `error`, `headers`, `item`, `page`, `large_read`, `sse`: response bodies and headers.
 //!
 //! Invariants: a request that this module rejects was never proposed. Unsupported parts of a request are
@@ -29,6 +30,7 @@ mod folders;
 mod headers;
 mod health;
 mod history;
+mod holdings;
 pub(crate) mod item;
 mod kv;
 mod large_read;

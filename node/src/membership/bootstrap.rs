@@ -93,8 +93,19 @@ impl RestoreIntent {
             ));
         }
 
-        (self.expects_data && !proposed.expects_data).then(|| format!("slot {slot} expects to restore {own}, but the lowest slot may start empty; give all nodes the same \
-                 restore_allow_empty, or copy the backups to the lowest slot's directory"))
+        if !self.expects_data || proposed.expects_data {
+            return None;
+        }
+        Some(match self.source {
+            Some(_) => format!(
+                "slot {slot} expects to restore {own}, but the lowest slot may start empty; give all nodes the same \
+                 restore_allow_empty, or copy the backups to the lowest slot's directory"
+            ),
+            None => format!(
+                "slot {slot} has the backups of an earlier cluster; copy them to the lowest slot's directory and set \
+                 restore_from, or to start an empty cluster, set restore_allow_empty to true on all nodes"
+            ),
+        })
     }
 }
 

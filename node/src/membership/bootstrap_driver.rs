@@ -265,7 +265,7 @@ async fn wait_for_proposal(
         let ControlAction { reply, record, begin } = bootstrap::respond(&local, &request);
         if let Some(record) = record {
             blank.record(record)?;
-            waiting.wait_for(match &blank.settings.restore {
+            waiting.wait_for(match blank.settings.restore_intent().source {
                 None => "the other initial members to agree".to_string(),
                 Some(_) => "the other initial members to agree, and the lowest slot to restore the backup; its status shows \
                             any error".to_string(),

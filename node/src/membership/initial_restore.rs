@@ -24,7 +24,7 @@ pub(super) async fn run(
     blank: &BlankNode<'_>,
     source: &Arc<dyn InitialRestore>,
 ) -> Result<Option<RestoredState>, RunningCluster> {
-    let reason = format!("a backup to restore from {}", source.location());
+    let reason = source.goal();
     blank.waiting.wait_for(reason.clone());
     loop {
         let source = Arc::clone(source);

@@ -52,8 +52,8 @@ impl MembershipSettings {
 
 /// The source of the data that a new cluster starts with.
 pub trait InitialRestore: Debug + Send + Sync {
-    /// Describes the source for the node's status.
-    fn location(&self) -> String;
+    /// Describes what the node waits for, for its status.
+    fn goal(&self) -> String;
 
     /// Returns what the other initial members must agree to. May list a directory.
     fn intent(&self) -> RestoreIntent;

@@ -128,12 +128,12 @@ impl BootstrapRestore {
 }
 
 impl InitialRestore for BootstrapRestore {
-    fn location(&self) -> String {
-        self.location.to_string()
+    fn goal(&self) -> String {
+        format!("a backup to restore from {}", self.location)
     }
 
     fn intent(&self) -> RestoreIntent {
-        let from = self.location().trim_start_matches("./").trim_end_matches('/').to_owned();
+        let from = self.location.to_string().trim_start_matches("./").trim_end_matches('/').to_owned();
         let cluster =
             self.config.restore_cluster.map(|cluster| format!("cluster {cluster} ")).unwrap_or_default();
         // Each machine may have its own directory, whose backups the lowest slot does not see.

@@ -5,6 +5,7 @@ use super::auth::access_error::AccessError;
 use super::auth::credentials::Credentials;
 use super::caller::Caller;
 use super::error::Error;
+use super::holdings::Holdings;
 use super::limits::settings::Limits;
 use super::state::Service;
 use super::telemetry::trace::{RequestTrace, Stage};
@@ -48,6 +49,8 @@ pub(crate) struct RequestContext {
     pub(crate) caller: Caller,
     pub(crate) trace: Arc<RequestTrace>,
     pub(super) timeout: Duration,
+    /// The locks and keys that the client's parent process holds, if the request names any.
+    pub(crate) holdings: Option<Arc<Holdings>>,
 }
 
 impl RequestContext {
@@ -58,6 +61,7 @@ impl RequestContext {
             service,
             caller: Caller::unauthenticated(),
             trace,
+            holdings: None,
         }
     }
 
@@ -188,6 +192,7 @@ impl RequestContext {
             caller: self.latest_caller(),
             trace,
             timeout: self.timeout,
+            holdings: self.holdings.clone(),
         }
     }
 
@@ -198,6 +203,7 @@ impl RequestContext {
             caller: self.caller.clone(),
             trace: Arc::clone(&self.trace),
             timeout: self.trace.started.elapsed() + self.timeout,
+            holdings: self.holdings.clone(),
         }
     }
 

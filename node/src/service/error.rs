@@ -6,9 +6,10 @@ use crate::metrics::Rejected;
 use crate::watch::RegisterError;
 use balsa_engine::limit::Limit;
 use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
-use balsa_store::command::{self, CommandResult};
+use balsa_store::command::{self, CommandResult, RejectReason};
 use balsa_store::{HistoryError, StoreError};
 use balsa_wire::cluster::Check;
+use balsa_wire::header::{FENCES_VARIABLE, LEASED_KEYS_VARIABLE};
 
 /// The reasons why a well-formed request can fail.
 #[derive(Debug, thiserror::Error)]
@@ -122,6 +123,23 @@ pub(crate) enum Error {
         /// Advice on waiting for the lock, which is appended to the error message.
         advice: &'static str,
     },
+    /// The key that a lock request would publish exists without a lease.
+    #[error(
+        "the key for the holder's value exists without a lease, and would be deleted with the lock; delete that key, or use another name"
+    )]
+    PermanentKey,
+    /// One of the locks that a write needs is not held with its token.
+    #[error("{}", describe_fences(.0))]
+    Fenced(Vec<command::Fence>),
+    /// A write would make the key of the client's parent process permanent.
+    #[error(
+        "`{key}` must end with the `balsa` command that started this program, but has no lease at present; unset \
+         {LEASED_KEYS_VARIABLE} to write a permanent key"
+    )]
+    NotRegistered {
+        /// The key.
+        key: String,
+    },
     /// The request's entry in the lock's queue is gone.
     #[error("{}", describe_lost(*replayed))]
     LockLost {
@@ -199,6 +217,11 @@ impl Error {
                 Error::NoLease { lease, path: (!path.is_empty()).then_some(path) }
             }
             CommandResult::LockBusy(_) => Error::LockBusy { advice: "; set `wait` to wait for it" },
+            CommandResult::Rejection(rejected) => match rejected.why() {
+                RejectReason::HeldThroughEtcd => Error::LockBusy { advice: " by a client of the etcd API" },
+                RejectReason::PermanentKey => Error::PermanentKey,
+                _ => Error::UnexpectedReply,
+            },
             CommandResult::LimitReached(reached) => Error::Limit(limit_of(reached.limit())),
             CommandResult::NotACounter(rejected) => Error::NotACounter { overflows: rejected.overflows },
             CommandResult::QuotaExceeded(exceeded) => Error::QuotaExceeded(exceeded),
@@ -223,7 +246,6 @@ impl Error {
             | CommandResult::SessionOpened(_)
             | CommandResult::AccessChanged(_)
             | CommandResult::EtcdTxn(_)
-            | CommandResult::Rejection(_)
             | CommandResult::Compacted(_)
             | CommandResult::FeatureLevel(_) => Error::UnexpectedReply,
         }
@@ -317,6 +339,17 @@ fn describe_quota(exceeded: &command::QuotaExceeded) -> String {
     let unit = if exceeded.unit() == command::QuotaUnit::Keys { "keys" } else { "bytes" };
     format!(
         "`{prefix}` would exceed its quota of {limit} {unit}; delete keys, or have it raised with `balsa prefix put`"
+    )
+}
+
+fn describe_fences(fences: &[command::Fence]) -> String {
+    let describe = |fence: &command::Fence| {
+        format!("`{}` with the token {}", String::from_utf8_lossy(&fence.name), fence.token)
+    };
+    let locks: Vec<String> = fences.iter().map(describe).collect();
+    format!(
+        "this program was started under the lock {}, which is no longer held; unset {FENCES_VARIABLE} to write without it",
+        locks.join(" and ")
     )
 }
 

@@ -15,7 +15,6 @@ use super::leader::LeaderMonitor;
 use super::limits::limiters::Limiters;
 use super::limits::settings::{ConnectionLimits, Limits};
 use super::limits::unread::OpenConnections;
-use super::lock_kinds::LockKinds;
 use super::telemetry::audit::{AuditLog, Entry};
 use super::telemetry::trace::{Notes, RequestSummary, RequestTrace, SlowLog};
 use super::telemetry::traffic::TrafficLog;
@@ -196,7 +195,6 @@ pub struct Service {
     /// The state of scheduled backups, if they are enabled.
     pub(super) scheduled_backups: ArcSwapOption<BackupReport>,
     pub(super) gossip: Gossip,
-    pub(super) lock_kinds: LockKinds,
     pub(super) leader: LeaderMonitor,
     audit: AuditLog,
     slow_log: SlowLog,
@@ -218,7 +216,6 @@ impl Service {
             renewals: Arc::default(),
             scheduled_backups: ArcSwapOption::empty(),
             gossip: Gossip::default(),
-            lock_kinds: LockKinds::default(),
             open_connections,
             leader: LeaderMonitor::default(),
             audit: AuditLog::new(),

@@ -12,7 +12,9 @@ use crate::metrics::GaugeGuard;
 use crate::shell::WriteProgress;
 use balsa_engine::request::{ReadError, Unavailable};
 use balsa_store::access::ANONYMOUS;
-use balsa_store::command::{self, Command, CommandResult, Forbidden, Operation, Priority, Reply, RequestId};
+use balsa_store::command::{
+    self, Command, CommandResult, Forbidden, Operation, Priority, RejectReason, Reply, RequestId,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,6 +98,17 @@ impl RequestContext {
         self.trace.uses(traffic::keys_of(&operation));
         let mut caller = self.authorize_write(&operation).await?;
 
+        // These futures are boxed so that their rare paths do not enlarge every request's future.
+        if self.must_check_exclusion(&operation)
+            && let Some(conflict) = Box::pin(self.find_conflict(&operation)).await?
+        {
+            return Ok((T::extract(CommandResult::Rejection(conflict.into()), false)?, false));
+        }
+        let fences = match &self.holdings {
+            Some(holdings) => Box::pin(self.respect(holdings, &mut operation)).await?,
+            None => Vec::new(),
+        };
+
         if let Operation::AcquireLock(acquire) = &mut operation {
             self.limit_lock_wait(acquire);
         }
@@ -111,6 +124,7 @@ impl RequestContext {
             operation: Some(operation),
             caller,
             provenance: self.caller.provenance(),
+            fences,
         };
         if options.reverts.is_some() {
             command.provenance.get_or_insert_default().reverts = options.reverts;
@@ -183,6 +197,9 @@ impl RequestContext {
                         return Err(Box::pin(self.forbidden(command, missing)).await);
                     }
                 }
+                CommandResult::Rejection(rejected) if rejected.why() == RejectReason::LockLost => {
+                    return Err(Error::Fenced(std::mem::take(&mut command.fences)));
+                }
                 // Other clients have filled the table of recorded replies, and this command is safe to apply
                 // twice.
                 CommandResult::ReplyTableFull(_)
@@ -210,6 +227,7 @@ impl RequestContext {
             caller: self.caught_up_caller().await?,
             trace: Arc::clone(&self.trace),
             timeout: self.timeout,
+            holdings: None,
         };
         command.caller = caught_up.authorize_write(operation).await?;
         Ok(command.caller.is_some())

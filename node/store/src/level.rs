@@ -42,3 +42,7 @@ pub const SIGNED_TOKENS_LEVEL: u32 = 10;
 
 /// The feature level from which a role records that it is declared, so that it ends with its declaration.
 pub const DECLARED_ROLES_LEVEL: u32 = 10;
+
+/// The feature level from which a name has one holder in both APIs, a lock's holder key ends with the lock and
+/// replaces no permanent key, and any command can be fenced.
+pub const EXCLUSION_LEVEL: u32 = 10;

@@ -340,16 +340,22 @@ async fn a_waiter_that_loses_its_permission_does_not_get_the_lock() {
     let check = async |line: &str, loss: Option<Loss>| {
         let closed = SecureServer::start().await;
         let caller = loss.unwrap_or(Loss::RoleDeleted).caller(&closed).await;
-        let held = send_as_admin(&closed, "POST /v1/locks/a/e").await;
-        put(&closed, "the first key of the etcd queue").await;
+        let release = if line.contains("/v1/") {
+            format!(
+                "DELETE /v1/locks/a/e?token={}",
+                send_as_admin(&closed, "POST /v1/locks/a/e").await["token"]
+            )
+        } else {
+            put(&closed, "the first key of the etcd queue").await;
+            "DELETE /v1/kv/a/e/1".to_owned()
+        };
         let mut waiter = OpenRequest::start(&closed, &caller, line).await;
         let view = || closed.server.store.view();
         eventually("a waiter", || view().lock_length(b"a/e") == 2 || view().revision() == 2).await;
         if let Some(loss) = loss {
             loss.happen(&closed, &caller).await;
         }
-        send_as_admin(&closed, &format!("DELETE /v1/locks/a/e?token={}", held["token"])).await;
-        send_as_admin(&closed, "DELETE /v1/kv/a/e/1").await;
+        send_as_admin(&closed, &release).await;
         assert_eq!(waiter.receives("200 OK").await, loss.is_none(), "{line}, {loss:?}: {}", waiter.received);
     };
     for line in [

@@ -375,7 +375,7 @@ pub struct Rejection {
     pub why: i32,
 }
 
-/// The reasons why a transaction or a lease grant can be invalid in the current state.
+/// The reasons why a command can be invalid in the current state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum RejectReason {
@@ -391,6 +391,14 @@ pub enum RejectReason {
     LeaseExists = 4,
     /// An operation writes a key that an earlier operation in the transaction has written.
     Twice = 5,
+    /// A client of the etcd API holds the requested lock.
+    HeldThroughEtcd = 6,
+    /// The transaction joins the queue of an etcd lock whose name is held through the HTTP API.
+    HeldThroughHttp = 7,
+    /// The holder key of the requested lock exists without a lease.
+    PermanentKey = 8,
+    /// The lock of one of the command's [fences](super::Command::fences) is not held with that token.
+    LockLost = 9,
 }
 
 impl From<RejectReason> for Rejection {
@@ -408,6 +416,11 @@ impl EtcdTxn {
             EtcdOpKind::Delete(delete) => delete.want_previous,
             EtcdOpKind::Choose(_) => false,
         })
+    }
+
+    /// Returns whether this is a `Txn` call, with which etcd's clients take locks, and not a single write.
+    pub(crate) fn is_conditional(&self) -> bool {
+        self.steps.iter().any(|op| matches!(op.kind, Some(EtcdOpKind::Choose(_))))
     }
 
     /// Returns the first key of each read, put and delete, in all branches.

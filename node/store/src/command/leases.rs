@@ -90,6 +90,17 @@ pub struct AcquireLock {
     pub holder: String,
 }
 
+/// The condition that a lock is held with a fencing token.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Fence {
+    /// The lock's name.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: Bytes,
+    /// The holder's fencing token.
+    #[prost(uint64, tag = "2")]
+    pub token: u64,
+}
+
 /// Releases a lock, or withdraws a waiting request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ReleaseLock {

@@ -40,6 +40,7 @@ pub fn encode(command: &Command) -> Bytes {
             crate::DECLARED_ROLES_LEVEL
         }
         (_, Some(Caller { token_left_s: Some(_), .. })) => crate::SIGNED_TOKENS_LEVEL,
+        _ if !command.fences.is_empty() => crate::EXCLUSION_LEVEL,
         _ => OLDEST_LEVEL,
     };
     encode_at(level, command)
@@ -174,6 +175,9 @@ pub struct Command {
     /// capacity, which is not replicated.
     #[prost(uint64, optional, tag = "6")]
     pub table_bytes_max: Option<u64>,
+    /// The locks that must be held for the operation to be applied.
+    #[prost(message, repeated, tag = "7")]
+    pub fences: Vec<Fence>,
 }
 
 /// The source of a command's [`Stamp`](crate::Stamp). It needs no feature level, because every build ignores

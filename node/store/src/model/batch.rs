@@ -419,7 +419,7 @@ impl Model {
         all.collect::<BTreeMap<_, _>>().into_iter()
     }
 
-    fn holder(&self, name: &Bytes) -> Option<u64> {
+    pub(super) fn holder(&self, name: &Bytes) -> Option<u64> {
         self.locks.get(name)?.keys().next().copied()
     }
 
@@ -431,6 +431,13 @@ impl Model {
         };
 
         let queue = self.locks.get(&acquire.name);
+        if queue.is_none() && self.has_etcd_contender(&acquire.name) {
+            return CommandResult::Rejection(RejectReason::HeldThroughEtcd.into());
+        }
+        if self.is_permanent(&acquire.key) {
+            return CommandResult::Rejection(RejectReason::PermanentKey.into());
+        }
+
         let ahead = queue.map_or(0, BTreeMap::len) as u64;
         if acquire.wait_ms == 0
             && let Some(token) = self.holder(&acquire.name)
@@ -550,7 +557,8 @@ impl Model {
             let own_lease = self.leases.get(&request.lease).filter(|lease| lease.owner == request.owner);
             let has_token =
                 own_lease.and_then(|lease| lease.token_expiry_ms).is_none_or(|end| self.time_ms < end);
-            if has_token && self.may_hold(name, next, request) {
+            let may_write = writes.contains_key(&request.key) || !self.is_permanent(&request.key);
+            if has_token && may_write && self.may_hold(name, next, request) {
                 return self.hold(name, next, writes);
             }
 
@@ -677,6 +685,7 @@ impl Model {
 
     /// Sets a key at the current revision.
     pub(super) fn set(&mut self, key: &Bytes, value: Bytes, content_type: Option<String>, lease: u64) {
+        let lease = if lease == 0 { self.holder_lease(key) } else { lease };
         let current = self.value(key);
         let value = Value {
             value,

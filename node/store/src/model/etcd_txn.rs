@@ -35,6 +35,13 @@ impl Model {
         };
 
         let writes = executor.writes;
+        let takes_held_lock = |(key, write): (&Bytes, &Write)| {
+            write.as_ref().is_some_and(|(_, _, lease)| self.contends_for_held_lock(key, *lease))
+        };
+        if txn.is_conditional() && writes.iter().any(takes_held_lock) {
+            return rejection(RejectReason::HeldThroughHttp);
+        }
+
         let leased = writes.values().flatten().filter(|(_, _, lease)| *lease != 0).count();
         if let Err(limit) = self.check_key_limit(leased, caller) {
             return limit_reached(limit);

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use crate::access::Identity;
 use crate::command::{
     ClearDone, Command, CommandResult, Compact, Condition, ConditionKind, Delete, DeleteDone, Nothing,
-    Operation, PreconditionFailed, Put, PutDone, Reply, RequestId, Role, SessionOpened, SetFeatureLevel,
-    User, Value,
+    Operation, PreconditionFailed, Put, PutDone, RejectReason, Reply, RequestId, Role, SessionOpened,
+    SetFeatureLevel, User, Value,
 };
 use crate::config::StoreConfig;
 use crate::format::stamps::Stamp;
@@ -23,6 +23,7 @@ mod access;
 mod batch;
 mod bulk;
 mod etcd_txn;
+mod exclusion;
 mod increment;
 mod prefixes;
 
@@ -130,7 +131,7 @@ impl Model {
         self.time_ms = self.time_ms.max(time_ms);
         self.expire_replies_and_sessions();
 
-        // Authorize the command, and check whether it is a retry or lacks space.
+        // Authorize the command, and check whether it is a retry, has lost a lock or lacks space.
         if let Some(missing) = self.missing_permission(command).or_else(|| self.missing_for_effects(command))
         {
             return reply_with(CommandResult::Forbidden(missing));
@@ -138,8 +139,14 @@ impl Model {
         let caller = Identity::of(command.caller.as_ref());
         let Some(operation) = &command.operation else { panic!("a command without an operation") };
         let rejected = command.request.as_ref().and_then(|request| self.admit(request, command, caller));
-        if let Some(reply) = rejected.or_else(|| self.lack_of_space(command, caller.name).map(reply_with)) {
+        if let Some(reply) = rejected {
             return reply;
+        }
+        if command.fences.iter().any(|fence| self.holder(&fence.name) != Some(fence.token)) {
+            return reply_with(CommandResult::Rejection(RejectReason::LockLost.into()));
+        }
+        if let Some(rejected) = self.lack_of_space(command, caller.name) {
+            return reply_with(rejected);
         }
 
         let revision_before = self.revision;

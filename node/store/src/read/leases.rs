@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::view::View;
 use crate::access::effects::Effects;
 use crate::command::{Caller, Forbidden};
-use crate::tables::lease_table::{Lease, LeaseKind};
+use crate::tables::lease_table::{Lease, LeaseKind, LockRequest};
 
 /// A description of an active lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,17 +87,19 @@ impl View {
         self.state.table.keys_of(number, self.state.position.last_clear).take(at_most).collect()
     }
 
+    /// Returns the held and waiting lock requests of a lease, oldest first, each after its lock's name.
+    pub fn locks_of_lease(&self, number: u64) -> impl Iterator<Item = (Bytes, LockInfo)> + '_ {
+        let table = &self.state.table;
+        table.requests_of(number).filter_map(|(token, name)| {
+            let request = table.request(&name, token)?;
+            Some((name, lock_info(token, request)))
+        })
+    }
+
     /// Returns the queue of a lock. The first request holds the lock.
     pub fn lock(&self, name: &[u8]) -> impl Iterator<Item = LockInfo> + '_ {
         let queue = self.state.table.queue(&Bytes::copy_from_slice(name));
-        queue.map(|(token, request)| LockInfo {
-            token,
-            lease: request.lease,
-            ttl_ms: request.ttl_ms,
-            shown: (request.key, request.value),
-            holder: if request.holder.is_empty() { request.owner } else { request.holder },
-            held_since_ms: request.held_since_ms,
-        })
+        queue.map(|(token, request)| lock_info(token, request))
     }
 
     /// Returns the number of requests in a lock's queue.
@@ -134,4 +136,15 @@ impl View {
 
 fn info(number: u64, lease: &Lease) -> LeaseInfo {
     LeaseInfo { number, ttl_ms: lease.ttl_ms, deadline_ms: lease.deadline_ms, kind: lease.kind() }
+}
+
+fn lock_info(token: u64, request: LockRequest) -> LockInfo {
+    LockInfo {
+        token,
+        lease: request.lease,
+        ttl_ms: request.ttl_ms,
+        shown: (request.key, request.value),
+        holder: if request.holder.is_empty() { request.owner } else { request.holder },
+        held_since_ms: request.held_since_ms,
+    }
 }

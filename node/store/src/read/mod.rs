@@ -5,6 +5,7 @@ pub(crate) mod view;
 
 pub(crate) mod changes;
 pub(crate) mod etcd_txn;
+mod exclusion;
 pub(crate) mod history;
 pub(crate) mod leases;
 mod live_scan;

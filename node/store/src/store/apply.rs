@@ -12,8 +12,8 @@ use crate::access::Identity;
 use crate::access::effects::Effects;
 use crate::command::{
     AccessChanged, AddToken, Caller, ClearDone, CommandResult, Compact, Condition, ConditionKind, Delete,
-    DeleteDone, Forbidden, Limit, Nothing, Operation, PreconditionFailed, Put, PutDone, PutRole, PutUser,
-    Reply, RevokeTokens, SessionOpened, SetFeatureLevel, User,
+    DeleteDone, Fence, Forbidden, Limit, Nothing, Operation, PreconditionFailed, Put, PutDone, PutRole,
+    PutUser, RejectReason, Reply, RevokeTokens, SessionOpened, SetFeatureLevel, User,
 };
 use crate::error::{ApplyError, StoreError};
 use crate::flush;
@@ -80,6 +80,7 @@ impl Store {
         operation: &Operation,
         caller: Option<&Caller>,
         table_bytes_max: Option<u64>,
+        fences: &[Fence],
     ) -> Result<Reply, ApplyError> {
         check_supported(index, operation)?;
 
@@ -91,6 +92,9 @@ impl Store {
         };
 
         let result = match operation {
+            _ if !fences.iter().all(|fence| self.leases.is_held_with(&fence.name, fence.token)) => {
+                Ok(CommandResult::Rejection(RejectReason::LockLost.into()))
+            }
             Operation::GrantLease(_) if is_full(Table::Leases) => Ok(limit_reached(Limit::Leases)),
             Operation::AcquireLock(_) if is_full(Table::Locks) => Ok(limit_reached(Limit::Locks)),
             Operation::Put(put) => self.put(index, put, caller),
@@ -212,7 +216,7 @@ impl Store {
     /// a TTL, grants a lease whose number is `index`.
     fn lease_for_put(&mut self, index: u64, put: &Put, caller: Identity<'_>) -> Result<u64, CommandResult> {
         if put.lease == 0 && put.ttl_ms == 0 {
-            return Ok(0);
+            return Ok(self.holder_lease(&put.key));
         }
         self.leases.check_key_limit(self.claimant(caller.name), 1).map_err(limit_reached)?;
 

@@ -73,7 +73,11 @@ impl Store {
         let last_clear = self.position.last_clear;
         let mut changes = Vec::with_capacity(staged.len());
         let mut growth = Growth::default();
-        for (key, change, nth) in staged {
+        for (key, mut change, nth) in staged {
+            if let Staged::Put { lease: lease @ 0, .. } = &mut change {
+                *lease = self.holder_lease(&key);
+            }
+
             let current = self.read_to_change(&key, Values::LeftOut, change.value_len(), &mut growth)?;
             let is_live = current.as_ref().is_some_and(|row| row.is_live(last_clear));
             if is_live || change != Staged::Delete {

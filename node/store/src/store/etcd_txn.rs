@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::Store;
 use super::batch::{Staged, limit_reached};
 use crate::access::Identity;
-use crate::command::{CommandResult, EtcdOp, EtcdTxn, EtcdTxnDone, NoLease, Value};
+use crate::command::{CommandResult, EtcdTxn, EtcdTxnDone, NoLease, RejectReason, Value};
 use crate::error::StoreError;
 use crate::mvcc::overlay::Counters;
 use crate::read::etcd_txn::{EtcdTxnError, Write};
@@ -23,7 +23,7 @@ impl Store {
         self.position.revision = self.position.revision.max(txn.revision_min);
 
         let before = self.applied_view();
-        match self.run_and_commit(&before, &txn.steps, caller) {
+        match self.run_and_commit(&before, txn, caller) {
             Ok(result) => Ok(result),
             Err(EtcdTxnError::RejectReason(reason)) => Ok(CommandResult::Rejection(reason.into())),
             Err(EtcdTxnError::NoLease(lease)) => {
@@ -48,11 +48,18 @@ impl Store {
     fn run_and_commit(
         &mut self,
         before: &View,
-        steps: &[EtcdOp],
+        txn: &EtcdTxn,
         caller: Identity<'_>,
     ) -> Result<CommandResult, EtcdTxnError> {
         let has_lease = |lease: u64| self.usable_lease(lease, caller).is_some();
-        let (results, written) = before.run_logged(steps, &has_lease)?;
+        let (results, written) = before.run_logged(&txn.steps, &has_lease)?;
+
+        let takes_held_lock = |(key, write): (&Bytes, &Write)| {
+            write.value.as_ref().is_some_and(|value| before.contends_for_held_lock(key, value.lease))
+        };
+        if self.enforces_exclusion() && txn.is_conditional() && written.iter().any(takes_held_lock) {
+            return Err(EtcdTxnError::RejectReason(RejectReason::HeldThroughHttp));
+        }
 
         let leased =
             written.values().filter_map(|write| write.value.as_ref()).filter(|value| value.lease != 0);

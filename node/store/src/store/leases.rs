@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::batch::{Staged, Staging, limit_reached, no_lease};
 use super::{Store, system_tables};
 use crate::access::Identity;
@@ -13,7 +15,8 @@ use crate::command::{
     ReleaseLock, Reply, RevokeLease,
 };
 use crate::error::StoreError;
-use crate::level::{SHARES_LEVEL, UNOWNED_LEASES_LEVEL};
+use crate::level::{EXCLUSION_LEVEL, SHARES_LEVEL, UNOWNED_LEASES_LEVEL};
+use crate::mvcc::layers::Values;
 use crate::tables::deadlines::Due;
 use crate::tables::lease_table::{Lease, LeaseKind, LockRequest};
 
@@ -122,7 +125,7 @@ impl Store {
         // If the lease has more keys than this, it stays due, and the next expiry continues.
         let mut staged = Staging::new();
         let mut key_budget = revoke.keys_max as usize;
-        self.end_lease(lease, &mut key_budget, &mut staged);
+        self.end_lease(lease, &mut key_budget, &mut staged)?;
         let deleted = self.write_staged(staged)?.len() as u64;
         Ok(CommandResult::LeaseRevoked(LeaseRevoked { lease, deleted, revision: self.position.revision }))
     }
@@ -147,9 +150,9 @@ impl Store {
             let keys_max = own.keys.min(all.keys);
             let mut keys_left = keys_max;
             let is_complete = match due {
-                Due::Lease(lease) => self.end_lease(lease, &mut keys_left, &mut staged),
+                Due::Lease(lease) => self.end_lease(lease, &mut keys_left, &mut staged)?,
                 Due::Wait(token) => {
-                    self.remove_lock_request(token, &mut staged);
+                    self.remove_lock_request(token, &mut staged)?;
                     true
                 }
             };
@@ -179,7 +182,12 @@ impl Store {
 
     /// Ends a lease, releases its locks and deletes up to `key_budget` of its keys. Returns whether no keys
     /// are left.
-    fn end_lease(&mut self, lease: u64, key_budget: &mut usize, staged: &mut Staging) -> bool {
+    fn end_lease(
+        &mut self,
+        lease: u64,
+        key_budget: &mut usize,
+        staged: &mut Staging,
+    ) -> Result<bool, StoreError> {
         // Fetch one key more than the budget allows, to learn whether any will remain.
         let mut attached = self.leases.attached(lease, key_budget.saturating_add(1));
         let is_complete = attached.len() <= *key_budget;
@@ -210,17 +218,18 @@ impl Store {
         }
 
         // The ending lease's locks are released at once, even if some of its keys remain to be deleted.
-        self.remove_lock_requests_of(lease, staged);
-        is_complete
+        self.remove_lock_requests_of(lease, staged)?;
+        Ok(is_complete)
     }
 
     /// Removes all lock requests of a lease. Waiting requests go first, so that none of them is granted.
-    fn remove_lock_requests_of(&mut self, lease: u64, staged: &mut Staging) {
+    fn remove_lock_requests_of(&mut self, lease: u64, staged: &mut Staging) -> Result<(), StoreError> {
         let tokens = self.leases.tokens_of(lease).into_iter();
         let (held, waiting): (Vec<u64>, Vec<u64>) = tokens.partition(|token| self.leases.is_held(*token));
         for token in waiting.into_iter().chain(held) {
-            self.remove_lock_request(token, staged);
+            self.remove_lock_request(token, staged)?;
         }
+        Ok(())
     }
 
     /// Queues a lock request with the fencing token `index`, and grants the lock if it is free.
@@ -239,6 +248,12 @@ impl Store {
                 None => return Ok(no_lease(lease)),
             },
         };
+
+        if self.enforces_exclusion()
+            && let Some(conflict) = self.applied_view().lock_conflict(acquire)?
+        {
+            return Ok(CommandResult::Rejection(conflict.into()));
+        }
 
         let ahead = self.leases.table.queue_length(&acquire.name);
         if acquire.wait_ms == 0
@@ -289,19 +304,17 @@ impl Store {
 
         let mut staged = Staging::new();
         if released {
-            self.remove_lock_request(token, &mut staged);
+            self.remove_lock_request(token, &mut staged)?;
         }
         self.write_staged(staged)?;
         Ok(CommandResult::LockReleased(LockReleased { released, held, revision: self.position.revision }))
     }
 
     /// Removes a lock request. If it held the lock, grants the lock to the next authorized waiter.
-    fn remove_lock_request(&mut self, token: u64, staged: &mut Staging) {
+    fn remove_lock_request(&mut self, token: u64, staged: &mut Staging) -> Result<(), StoreError> {
         let mut system = system_tables!(self);
-        let Some(request) = self.leases.remove_request(&mut system, token) else { return };
-        if !request.held {
-            return;
-        }
+        let removed = self.leases.remove_request(&mut system, token);
+        let Some(request) = removed.filter(|request| request.held) else { return Ok(()) };
 
         // Clean up after the holder: delete its key, and end the lease that was created for it.
         if !request.key.is_empty() && self.owns_holder_key(&request, staged) {
@@ -309,20 +322,49 @@ impl Store {
         }
         if request.owns_lease(token) && self.leases.active(token).is_some() {
             self.end_own_lease(token, &request, staged);
-            self.remove_lock_requests_of(token, staged);
+            self.remove_lock_requests_of(token, staged)?;
         }
 
-        // Hand the lock over, and drop the waiters that have lost their permission to hold it.
+        // Hand the lock over, and drop the waiters that may no longer hold it.
         while let Some((next, request)) = self.leases.holder(&request.name).filter(|(_, next)| !next.held) {
             let now_ms = self.position.time_ms;
             if self.access.may_hold(next, &request, now_ms)
                 && !self.leases.has_expired_token(&request, now_ms)
+                && !self.would_replace_permanent_key(&request, staged)?
             {
-                return self.grant_lock(next, request, staged);
+                self.grant_lock(next, request, staged);
+                break;
             }
             let mut system = system_tables!(self);
             self.leases.remove_request(&mut system, next);
         }
+        Ok(())
+    }
+
+    /// Returns whether a waiter's holder key was created without a lease during the wait.
+    fn would_replace_permanent_key(
+        &self,
+        request: &LockRequest,
+        staged: &Staging,
+    ) -> Result<bool, StoreError> {
+        if !self.enforces_exclusion() || request.key.is_empty() || staged.contains_key(&request.key) {
+            return Ok(false);
+        }
+        Ok(self.value_of(&request.key, Values::LeftOut)?.is_some_and(|value| value.lease == 0))
+    }
+
+    /// Returns the lease that a key keeps through a put without one: that of the lock whose holder key it is,
+    /// or else 0.
+    pub(super) fn holder_lease(&self, key: &Bytes) -> u64 {
+        if self.leases.has_no_keys() || !self.enforces_exclusion() {
+            return 0;
+        }
+        let lease = self.leases.lease_of(key, self.position.last_clear);
+        lease.filter(|lease| self.leases.table.is_holder_key(*lease, key)).unwrap_or(0)
+    }
+
+    pub(super) fn enforces_exclusion(&self) -> bool {
+        self.position.level() >= EXCLUSION_LEVEL
     }
 
     /// Ends the lease that was created for a lock request. Removes the lease at once if its only key is the

@@ -40,7 +40,7 @@ use bytes::Bytes;
 use self::ages::RevisionAges;
 use crate::access::Access;
 use crate::command::{
-    self, Caller, Command, CommandResult, CompactKept, Nothing, Operation, Reply, RequestId,
+    self, Caller, Command, CommandResult, CompactKept, Fence, Nothing, Operation, Reply, RequestId,
 };
 use crate::config::StoreConfig;
 use crate::error::{ApplyError, StoreError};
@@ -331,7 +331,7 @@ impl Store {
     /// revision, and extends the digest.
     fn apply_decoded(&mut self, index: u64, time_ms: u64, command: Command) -> Result<Reply, ApplyError> {
         self.assert_next(index);
-        let Command { request, operation, caller, provenance, table_bytes_max } = command;
+        let Command { request, operation, caller, provenance, table_bytes_max, fences } = command;
         let revision_before = self.position.revision;
         let operation = operation.ok_or(ApplyError::Unknown { index, what: "an operation" })?;
 
@@ -345,7 +345,9 @@ impl Store {
         let caller_name = caller.as_ref().map_or("", |caller| &caller.name);
         let reply = match rejected {
             Some(missing) => rejection(CommandResult::Forbidden(missing)),
-            None => self.apply_request(index, request, &operation, caller.as_ref(), table_bytes_max)?,
+            None => {
+                self.apply_request(index, request, &operation, caller.as_ref(), table_bytes_max, &fences)?
+            }
         };
 
         self.ages.sample(self.position.time_ms, self.position.revision, self.config.history_age_ms);
@@ -403,9 +405,10 @@ impl Store {
         operation: &Operation,
         caller: Option<&Caller>,
         table_bytes_max: Option<u64>,
+        fences: &[Fence],
     ) -> Result<Reply, ApplyError> {
         let Some(request) = request else {
-            return self.apply_operation(index, operation, caller, table_bytes_max);
+            return self.apply_operation(index, operation, caller, table_bytes_max, fences);
         };
 
         // Check whether the request is new, and whether there is capacity to record its reply.
@@ -428,7 +431,7 @@ impl Store {
             Admission::Expired => return Ok(rejection(CommandResult::SessionExpired(Nothing {}))),
         }
 
-        let reply = self.apply_operation(index, operation, caller, table_bytes_max)?;
+        let reply = self.apply_operation(index, operation, caller, table_bytes_max, fences)?;
 
         if reply.is_recorded() {
             let mut system = system_tables!(self);

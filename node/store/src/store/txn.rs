@@ -112,7 +112,7 @@ impl Store {
     fn holds(&self, condition: &TxnCondition) -> Result<bool, StoreError> {
         let Some(test) = &condition.test else { return Ok(false) };
         if let TxnTest::Lock(token) = test {
-            return Ok(self.leases.holder(&condition.subject).is_some_and(|(holder, _)| holder == *token));
+            return Ok(self.leases.is_held_with(&condition.subject, *token));
         }
 
         let values = Values::if_wanted(matches!(test, TxnTest::Value(_)));

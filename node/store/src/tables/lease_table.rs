@@ -17,7 +17,7 @@ use crossbeam_skiplist::SkipMap;
 use crossbeam_skiplist::map::Entry;
 use prost::Message;
 
-use crate::command::{AcquireLock, Claims, Identity};
+use crate::command::{AcquireLock, Claims, Identity, lease_id};
 use crate::space_bound::{handover_bytes, release_bytes};
 
 /// The purpose of a lease.
@@ -174,6 +174,8 @@ pub(crate) struct LeaseTable {
     by_lease: SkipMap<(u64, u64), Bytes>,
     /// The length of each non-empty lock queue, by lock name.
     lengths: SkipMap<Bytes, AtomicU64>,
+    /// The attached keys that have the form of [an etcd lock's](etcd_lock_name), by lock name and lease.
+    etcd_contenders: SkipMap<(Bytes, u64), Bytes>,
 }
 
 impl LeaseTable {
@@ -229,7 +231,12 @@ impl LeaseTable {
         let at = (lease, key);
         match self.keys.get(&at) {
             Some(entry) => entry.value().store(revision, Ordering::Relaxed),
-            None => drop(self.keys.insert(at, AtomicU64::new(revision))),
+            None => {
+                if let Some(name) = etcd_lock_name(&at.1, lease) {
+                    self.etcd_contenders.insert((name, lease), at.1.clone());
+                }
+                self.keys.insert(at, AtomicU64::new(revision));
+            }
         }
     }
 
@@ -240,6 +247,9 @@ impl LeaseTable {
 
     /// Detaches a key from a lease. Returns the revision at which the key was attached.
     pub(crate) fn detach(&self, lease: u64, key: &Bytes) -> Option<u64> {
+        if let Some(name) = etcd_lock_name(key, lease) {
+            self.etcd_contenders.remove(&(name, lease));
+        }
         self.keys.remove(&(lease, key.clone())).map(|entry| entry.value().load(Ordering::Relaxed))
     }
 
@@ -262,6 +272,18 @@ impl LeaseTable {
     /// Returns the keys of a lease, except those that a clear (delete-all) has deleted.
     pub(crate) fn keys_of(&self, lease: u64, last_clear: u64) -> impl Iterator<Item = Bytes> + '_ {
         self.attachments(lease).filter(move |(_, attached)| *attached > last_clear).map(|(key, _)| key)
+    }
+
+    /// Returns the attached keys that have the form of the etcd lock `name`, each after its lease.
+    pub(crate) fn etcd_contenders<'a>(&'a self, name: &'a Bytes) -> impl Iterator<Item = (u64, Bytes)> + 'a {
+        let all = entries_from(&self.etcd_contenders, Bound::Included((name.clone(), 0)));
+        all.take_while(move |entry| entry.key().0 == name).map(|entry| (entry.key().1, entry.value().clone()))
+    }
+
+    /// Returns whether `key` is the holder key of a lock that is held with this lease.
+    pub(crate) fn is_holder_key(&self, lease: u64, key: &Bytes) -> bool {
+        let mut requests = self.requests_of(lease).filter_map(|(token, name)| self.request(&name, token));
+        requests.any(|request| request.held && request.key == key)
     }
 
     /// Appends a request to its lock's queue.
@@ -324,6 +346,18 @@ impl LeaseTable {
     pub(crate) fn queue_length(&self, name: &Bytes) -> u64 {
         self.lengths.get(name).map_or(0, |length| length.value().load(Ordering::Relaxed))
     }
+}
+
+/// Returns the name of the etcd lock or election that a key with this lease would contend for. Such a key is
+/// `NAME/ID`, with the ID of its own lease in hexadecimal, as Go formats it.
+pub(crate) fn etcd_lock_name(key: &Bytes, lease: u64) -> Option<Bytes> {
+    let slash = key.iter().rposition(|byte| *byte == b'/')?;
+    let suffix = str::from_utf8(&key[slash + 1..]).ok()?;
+    let id = i64::from_str_radix(suffix, 16).ok().filter(|id| lease != 0 && *id == lease_id(lease))?;
+
+    // The parser also accepts capitals, leading zeros and a plus sign.
+    let sign = if id < 0 { "-" } else { "" };
+    (suffix == format!("{sign}{:x}", id.unsigned_abs())).then(|| key.slice(..slash))
 }
 
 /// Iterates over a skip list's entries from `start` on, holding only one entry at a time.

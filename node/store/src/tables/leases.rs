@@ -395,6 +395,11 @@ impl Leases {
         request.is_some_and(|request| request.value().request().held)
     }
 
+    /// Returns whether the lock `name` is held with this fencing token.
+    pub(crate) fn is_held_with(&self, name: &Bytes, token: u64) -> bool {
+        self.holder(name).is_some_and(|(holder, _)| holder == token)
+    }
+
     /// Returns the name of the lock that a fencing token belongs to.
     pub(crate) fn lock_of(&self, token: u64) -> Option<Bytes> {
         self.lock_of.get(&token).cloned()

@@ -6,6 +6,7 @@ mod against_model;
 mod authorization;
 mod behaviour;
 mod concurrency;
+mod exclusion;
 mod format;
 mod full_disk;
 mod history_cost;

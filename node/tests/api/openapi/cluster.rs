@@ -153,6 +153,7 @@ fn live(path: &'static str, id: &'static str) -> Operation {
         .at(path)
         .fails(&[Code::NotAlive])
         .response_with(200, "The node is alive", text("alive\n"))
+        .with_headers(&["Balsa-Ancestors"])
 }
 
 fn ready() -> Operation {

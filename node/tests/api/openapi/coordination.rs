@@ -119,8 +119,7 @@ fn acquire() -> Operation {
             Code::InvalidKey,
             Code::KeyTooLong,
             Code::LockBusy,
-            Code::LockLost,
-            Code::LeaseNotFound,
+            Code::PreconditionFailed,
             Code::TableFull,
         ])
         .response(

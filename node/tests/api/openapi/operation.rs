@@ -114,10 +114,10 @@ impl Operation {
 
     /// Adds the headers and errors of a write that can be retried with an idempotency key or a session.
     pub(super) fn writes(mut self) -> Operation {
-        for name in ["IdempotencyKey", "BalsaSession"] {
+        for name in ["IdempotencyKey", "BalsaSession", "BalsaFences", "BalsaLeasedKeys"] {
             self.parameters.push(reference("parameters", name));
         }
-        self.changes().fails(RECORDED)
+        self.changes().fails(RECORDED).fails(&[Code::LockLost, Code::LeaseNotFound])
     }
 
     /// Adds the error of a write that is rejected when storage is full.

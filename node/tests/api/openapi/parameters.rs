@@ -198,6 +198,18 @@ pub(super) fn request_headers() -> Value {
              counts the session's requests from 1; `LOWEST_UNFINISHED`, from 1 to `SEQ`, is the lowest `SEQ` that has no response yet.",
             "^[0-9]{1,19}:[1-9][0-9]{0,18}:[1-9][0-9]{0,18}$",
         ),
+        "BalsaFences": one(
+            "Balsa-Fences",
+            "The value of `BALSA_FENCES`, which `balsa lock` sets for its command: `CLUSTER:TOKEN:NAME` for each lock, separated by \
+             spaces. Unless the locks of this cluster are still held, the write fails with `lock_lost`. Leases and locks are exempt.",
+            "^[0-9a-f]{16}:[0-9]{1,19}:[A-Za-z0-9%._~-]+( [0-9a-f]{16}:[0-9]{1,19}:[A-Za-z0-9%._~-]+){0,15}$",
+        ),
+        "BalsaLeasedKeys": one(
+            "Balsa-Leased-Keys",
+            "The value of `BALSA_LEASED_KEYS`, which `balsa register` sets for its command: percent-encoded keys, separated by \
+             spaces. A put of such a key keeps its lease, or fails with `lease_not_found` if the key has none.",
+            "^[A-Za-z0-9%._~-]+( [A-Za-z0-9%._~-]+){0,15}$",
+        ),
         "BalsaTimeoutMs": one(
             "Balsa-Timeout-Ms",
             "The client's timeout in milliseconds, at least 1,000. The node responds within this time, and always \
@@ -254,6 +266,11 @@ pub(super) fn response_headers() -> Value {
     });
     for (name, description, schema) in [
         (header::CLUSTER, "The cluster's ID; missing on a node that has no cluster yet.", text()),
+        (
+            header::ANCESTORS,
+            "The IDs of the clusters that this one was restored or recovered from, separated by spaces.",
+            text(),
+        ),
         (header::LEADER, "The leader's client address, `host:port`, as far as the node knows.", text()),
         (
             header::REVISION,

@@ -46,6 +46,7 @@ pub(super) fn all() -> Map<String, Value> {
     derive::<leases::GrantLease>(&mut all);
     derive::<leases::LeaseAnswer>(&mut all);
     derive::<leases::LeaseState>(&mut all);
+    derive::<leases::LeaseLock>(&mut all);
     derive::<leases::LeasesAnswer>(&mut all);
     derive::<leases::RevokeAnswer>(&mut all);
     derive::<leases::AcquireLock>(&mut all);

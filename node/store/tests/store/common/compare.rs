@@ -110,16 +110,15 @@ pub(crate) fn check_view(view: &View, model: &Model) {
 fn check_past(view: &View, model: &Model) {
     let (oldest, newest) = (model.compacted, model.revision);
     assert_eq!(view.compacted_revision(), oldest);
+
+    let usual = KEYS.into_iter().chain(["never"]).map(text);
+    let keys: std::collections::BTreeSet<_> = usual.chain(model.past.keys().cloned()).collect();
     for revision in [oldest, oldest.midpoint(newest), newest.saturating_sub(1).max(oldest), newest] {
         let mut wanted = Vec::new();
-        for key in KEYS.into_iter().chain(["never"]) {
-            let value = model.value_at(key.as_bytes(), revision);
-            assert_eq!(
-                view.get_at(key.as_bytes(), revision).unwrap().as_ref(),
-                value,
-                "{key:?} at {revision}"
-            );
-            wanted.extend(value.map(|value| (text(key), value.clone())));
+        for key in &keys {
+            let value = model.value_at(key, revision);
+            assert_eq!(view.get_at(key, revision).unwrap().as_ref(), value, "{key:?} at {revision}");
+            wanted.extend(value.map(|value| (key.clone(), value.clone())));
         }
         let all =
             view.page_at(revision, Scan::new(Bound::Unbounded, Bound::Unbounded), 100, usize::MAX).unwrap();
