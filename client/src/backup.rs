@@ -3,13 +3,14 @@
 use crate::Client;
 use crate::connections::describe;
 use crate::error::{Cause, ReadError};
+use crate::lineage::keep_replaced;
 use crate::transport::{Retry, plain};
 use balsa_wire::backup::{BackupAnswer, BackupError, Header, Reader, Totals};
 use bytes::Bytes;
 use reqwest::Method;
 use rustix::fs::{FileType, OFlags, Stat, fcntl_getfl, fstat};
 use std::fs::File;
-use std::io::{self, IsTerminal as _};
+use std::io::{self, IsTerminal as _, Read as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -58,6 +59,11 @@ impl Backup {
     /// Returns the backup's header, which describes its contents.
     pub fn header(&self) -> &Header {
         &self.header
+    }
+
+    /// Checks that this backup may replace the file at `path`; see [`prepare_to_replace`].
+    pub fn prepare_to_replace(&self, path: &Path) -> io::Result<()> {
+        prepare_to_replace(path, &self.reader)
     }
 
     /// Returns the number of backup bytes received so far.
@@ -122,6 +128,43 @@ pub fn check_stdout() -> Result<(), &'static str> {
         );
     }
     Ok(())
+}
+
+/// Fails unless the file at `path` may be replaced by the backup whose header `new` has read. It must be
+/// missing, empty, or a backup of the same cluster or of an ancestor. An ancestor's is kept as `PATH.CLUSTER`.
+pub fn prepare_to_replace(path: &Path, new: &Reader) -> io::Result<()> {
+    let has_data = path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0);
+    let Some(header) = new.header().filter(|_| has_data) else { return Ok(()) };
+
+    let advice = "move it away, or name another file";
+    let Some(old) = read_header(path)? else {
+        return Err(io::Error::other(format!(
+            "this file is not a readable backup, so it is not replaced; {advice}"
+        )));
+    };
+
+    if old.cluster == header.cluster {
+        Ok(())
+    } else if new.extensions().ancestors.contains(&old.cluster) {
+        keep_replaced(path, &path.with_added_extension(&old.cluster))
+    } else {
+        Err(io::Error::other(format!(
+            "this is a backup of cluster {}, which the running cluster {} does not continue; restore it, or {advice}",
+            old.cluster.escape_debug(),
+            header.cluster
+        )))
+    }
+}
+
+/// Returns the header of a backup file, or `None` if the file does not begin with an intact one.
+fn read_header(path: &Path) -> io::Result<Option<Header>> {
+    let mut start = Vec::new();
+    File::open(path)?.take(READ_BYTES as u64).read_to_end(&mut start)?;
+
+    // Damage after the header is no reason to keep the file.
+    let mut reader = Reader::default();
+    let _ = reader.check(&start);
+    Ok(reader.header().cloned())
 }
 
 /// The reason why a backup file failed verification.

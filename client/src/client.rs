@@ -6,7 +6,7 @@ use crate::credentials::{DEFAULTS, Token, set_variable};
 use crate::endpoints::Endpoints;
 use crate::error::{BuildError, Cause, ReadError, SetupError, WriteError};
 use crate::expected_cluster::ExpectedCluster;
-use crate::transport::{ExactlyOnce, Request, Retry, Transport, parse, plain, random};
+use crate::transport::{Binding, ExactlyOnce, Request, Retry, Transport, parse, plain, random};
 use balsa_wire::address;
 use balsa_wire::cluster::{
     AddMember, ClusterAnswer, FeatureLevel, MembershipAnswer, Role, TransferLeadership,
@@ -32,8 +32,6 @@ pub(crate) type RequestFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 pub struct Client {
     transport: Arc<Transport>,
     timeout: Duration,
-    /// The only cluster that may apply this client's writes.
-    pinned_cluster: Option<Arc<str>>,
 }
 
 /// Builds a [`Client`].
@@ -115,7 +113,8 @@ impl Builder {
     }
 
     /// Makes every request fail at any cluster but the one with this ID. The default is the variable
-    /// `BALSA_EXPECTED_CLUSTER`.
+    /// `BALSA_EXPECTED_CLUSTER`. Without either, the client stays with the first cluster that it reaches, and
+    /// follows one that was restored or recovered from it.
     pub fn expect_cluster(mut self, id: impl Into<String>) -> Builder {
         self.expected_cluster = Some(id.into());
         self
@@ -153,14 +152,15 @@ impl Builder {
         let endpoints = Endpoints::new(addresses, start);
         let transport = Transport::new(endpoints, scheme, token, self.timeout, self.exactly_once);
         let mut transport = transport.map_err(SetupError::into_build_error)?;
-        transport.expected_cluster = match (self.expected_cluster, defaults) {
+        let expected = match (self.expected_cluster, defaults) {
             (Some(id), _) => Some(ExpectedCluster::new(id)),
             (None, Some(defaults)) => defaults.expected_cluster.clone(),
             (None, None) if self.is_for_other_cluster => None,
             (None, None) => set_variable("BALSA_EXPECTED_CLUSTER").map(ExpectedCluster::new),
         };
+        transport.binding = expected.map(Binding::Expected).unwrap_or_default();
 
-        Ok(Client { transport: Arc::new(transport), timeout: self.timeout, pinned_cluster: None })
+        Ok(Client { transport: Arc::new(transport), timeout: self.timeout })
     }
 
     /// Returns the scheme that all endpoints share.
@@ -338,15 +338,20 @@ impl Client {
         request: &Request,
         timeout: Duration,
     ) -> Result<T, WriteError> {
-        let pinned = self.pinned_cluster.clone().map(|id| Request { cluster: Some(id), ..request.clone() });
-        let result = self.transport.call(pinned.as_ref().unwrap_or(request), timeout).await;
+        let result = self.transport.call(request, timeout).await;
         let response = result.map_err(|(outcome, cause)| WriteError::of(outcome, cause))?;
         parse(&response).map_err(WriteError::Applied)
     }
 
-    /// Returns a clone whose writes fail with `wrong_cluster` in any cluster but the given one.
-    pub(crate) fn pinned_to(&self, cluster: Option<&str>) -> Client {
-        Client { pinned_cluster: cluster.map(Arc::from), ..self.clone() }
+    /// Returns this new client without its tie to the first cluster that it reaches. It keeps an expected
+    /// cluster.
+    #[cfg(feature = "cli")]
+    pub(crate) fn for_any_cluster(mut self) -> Client {
+        let transport = Arc::get_mut(&mut self.transport).expect("the client has no clones yet");
+        if transport.expected_cluster().is_none() {
+            transport.binding = Binding::Any;
+        }
+        self
     }
 
     pub(crate) fn transport(&self) -> &Arc<Transport> {

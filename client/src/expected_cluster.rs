@@ -11,6 +11,9 @@ use std::sync::Arc;
 pub(crate) struct ExpectedCluster {
     /// The ID, which the clients of a process share, so that [`ExpectedCluster::accept`] reaches all of them.
     id: Arc<Mutex<String>>,
+    /// The ID at the start of this process.
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the command line accepts clusters"))]
+    initial_id: String,
     /// The name of the context that expects it.
     pub(crate) context: Option<String>,
     /// If set, the token goes only to the endpoints that have shown the cluster's ID, and these are the ones
@@ -20,7 +23,7 @@ pub(crate) struct ExpectedCluster {
 
 impl ExpectedCluster {
     pub(crate) fn new(id: String) -> ExpectedCluster {
-        ExpectedCluster { id: Arc::new(Mutex::new(id)), ..ExpectedCluster::default() }
+        ExpectedCluster { initial_id: id.clone(), id: Arc::new(Mutex::new(id)), ..ExpectedCluster::default() }
     }
 
     pub(crate) fn id(&self) -> String {
@@ -34,6 +37,12 @@ impl ExpectedCluster {
         if let Some(proven) = &self.proven {
             proven.lock().clear();
         }
+    }
+
+    /// Returns whether the user has accepted the cluster `id` while this process ran.
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_accepted(&self, id: &str) -> bool {
+        self.id() == id && self.initial_id != id
     }
 
     /// Describes the problem if a response comes from another cluster.

@@ -3,35 +3,21 @@
 
 use crate::client::{Client, with_json};
 use crate::error::{ReadError, WriteError};
-use crate::transport::{Retry, parse, plain, text};
+use crate::transport::{Retry, parse, plain};
 use balsa_wire::duration::format_ms;
 use balsa_wire::leases::{
     GrantLease, LeaseAnswer, LeaseState, LeasesAnswer, LockState, LocksAnswer, ReleaseAnswer, RevokeAnswer,
 };
+use balsa_wire::percent;
 use balsa_wire::problem::Code;
-use balsa_wire::{header, percent};
 use reqwest::Method;
 use std::time::Duration;
 
 impl Client {
     /// Grants a lease that is not renewed automatically. For automatic renewal, use [`Client::session`].
     pub async fn grant_lease(&self, ttl: Duration) -> Result<LeaseAnswer, WriteError> {
-        self.grant_pinned_lease(ttl).await.map(|(granted, _)| granted)
-    }
-
-    /// Grants a lease. Also returns a client whose writes fail in any other cluster, where the lease's ID means
-    /// something else.
-    pub(crate) async fn grant_pinned_lease(
-        &self,
-        ttl: Duration,
-    ) -> Result<(LeaseAnswer, Client), WriteError> {
         let body = GrantLease { ttl: duration_text(ttl) };
-        let request = with_json(Method::POST, "/v1/leases".to_owned(), Retry::Deduplicated, &body)?;
-
-        let result = self.transport().call(&request, self.timeout()).await;
-        let response = result.map_err(|(outcome, cause)| WriteError::of(outcome, cause))?;
-        let pinned = self.pinned_to(text(&response.headers, header::CLUSTER));
-        Ok((parse(&response).map_err(WriteError::Applied)?, pinned))
+        self.write(&with_json(Method::POST, "/v1/leases".to_owned(), Retry::Deduplicated, &body)?).await
     }
 
     /// Renews a lease once, restarting its TTL.

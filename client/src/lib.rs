@@ -23,6 +23,7 @@
 //! - The client learns the leader from responses and contacts it directly. If the leader is unreachable, as
 //!   behind a port-forward to one node, the client keeps using the configured endpoints.
 //! - Writes carry a session sequence number or an idempotency key, so that a retry is never applied twice.
+//! - A client stays with the first cluster that it reaches, and follows only one that was restored from it.
 //! - The error of a write states its outcome: not applied, applied, or unknown ([`WriteError`]).
 //!
 //! To read the source, start with the three state machines that do no I/O: `endpoints` (endpoint selection),
@@ -57,6 +58,7 @@ mod credentials;
 mod dns;
 mod error;
 mod expected_cluster;
+mod lineage;
 mod retries;
 mod transport;
 #[cfg(feature = "tls")]
@@ -91,13 +93,16 @@ pub mod failover;
 
 pub use access::RolesVersion;
 pub use atomic_file::{AtomicFile, is_stdout};
-pub use backup::{Backup, VerifyError, check_stdout as check_backup_stdout, verify as verify_backup};
+pub use backup::{
+    Backup, VerifyError, check_stdout as check_backup_stdout,
+    prepare_to_replace as prepare_to_replace_backup, verify as verify_backup,
+};
 pub use balsa_wire as wire;
 pub use client::{Builder, Client};
 pub use error::{BuildError, Cause, ReadError, WriteError};
 pub use fence::Fence;
 pub use history::History;
-pub use mirror::{Mirror, Snapshot};
+pub use mirror::{Changes, Mirror, Snapshot};
 pub use range::{DeleteRange, Range};
 pub use request::{Clear, Delete, Get, GetRaw, Put, Raw};
 pub use transport::ExactlyOnce;

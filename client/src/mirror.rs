@@ -13,9 +13,10 @@ use balsa_wire::header;
 use balsa_wire::history::HistoryPage;
 use balsa_wire::kv::Item;
 use balsa_wire::percent::encode_segment;
+use parking_lot::Mutex;
 use reqwest::Method;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch::{self, Receiver, Sender};
 use tokio::task::JoinSet;
@@ -24,7 +25,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The timeout of the request that confirms a mirror. Changes wait meanwhile.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A copy of some keys that follows their changes. During an outage, it keeps its last state. Clones share
+/// A copy of some keys that follows their changes. It keeps its last state during an outage, and if an unrelated
+/// cluster takes the place of its own. Clones share
 /// one background task, which ends with the last of them.
 ///
 /// ```no_run
@@ -50,13 +52,95 @@ pub struct Snapshot {
     pub revision: u64,
     /// The items, by their keys without the prefix.
     pub items: BTreeMap<String, Arc<Item>>,
+    /// The ID of the cluster that had the items.
+    pub(crate) cluster: Option<String>,
 }
+
+/// The keys that change in a [`Mirror`]. Unlike a comparison of snapshots, this costs only as much as the
+/// changes.
+///
+/// ```no_run
+/// # async fn example(config: balsa_client::Mirror) {
+/// let mut changes = config.changes();
+/// loop {
+///     for key in changes.next().await {
+///         println!("{key} is {:?}", config.snapshot().items.get(&key));
+///     }
+/// }
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Changes {
+    mirror: Mirror,
+    /// `None` until the first call of [`Changes::next`].
+    unseen: Option<Arc<Mutex<Unseen>>>,
+}
+
+/// The keys that have changed since a reader's last call, each with whether it existed then.
+type Unseen = BTreeMap<String, bool>;
 
 #[derive(Debug)]
 struct State {
     snapshot: Arc<Snapshot>,
     confirmed_at: BootInstant,
     error: Option<Cause>,
+    /// The unseen keys of each [`Changes`].
+    readers: Mutex<Vec<Weak<Mutex<Unseen>>>>,
+}
+
+impl State {
+    /// Tells the readers that a key has changed. A key that was created and deleted unseen is forgotten, so an
+    /// idle reader takes no more memory than two snapshots.
+    fn note_change(&self, name: &str, existed: bool, exists: bool) {
+        self.readers.lock().retain(|reader| {
+            let Some(reader) = reader.upgrade() else { return false };
+            let mut unseen = reader.lock();
+            if !*unseen.entry(name.to_owned()).or_insert(existed) && !exists {
+                unseen.remove(name);
+            }
+            true
+        });
+    }
+
+    /// Takes over a state that was read again.
+    fn replace(&mut self, loaded: State) {
+        let (old, new) = (&self.snapshot.items, &loaded.snapshot.items);
+        for name in old.keys().filter(|name| !new.contains_key(*name)) {
+            self.note_change(name, true, false);
+        }
+        // No revision is used twice, not even by a restored cluster.
+        for (name, item) in new {
+            if old.get(name).is_none_or(|old| old.revision != item.revision) {
+                self.note_change(name, old.contains_key(name), true);
+            }
+        }
+        *self = State { readers: std::mem::take(&mut self.readers), ..loaded };
+    }
+}
+
+impl Changes {
+    /// Returns all keys at once in the first call. Each later call waits for a change, and returns the keys that
+    /// were set or deleted since the previous one. Cancel-safe.
+    pub async fn next(&mut self) -> Vec<String> {
+        let Some(unseen) = &self.unseen else {
+            let state = self.mirror.state.borrow();
+            let unseen = self.unseen.insert(Arc::default());
+            state.readers.lock().push(Arc::downgrade(unseen));
+            return state.snapshot.items.keys().cloned().collect();
+        };
+
+        loop {
+            // The borrow keeps the mirror from being in the middle of a revision.
+            let keys = {
+                let _state = self.mirror.state.borrow_and_update();
+                std::mem::take(&mut *unseen.lock())
+            };
+            if !keys.is_empty() {
+                return keys.into_keys().collect();
+            }
+            self.mirror.changed().await;
+        }
+    }
 }
 
 impl Client {
@@ -82,6 +166,11 @@ impl Mirror {
         if self.state.changed().await.is_err() {
             std::future::pending().await // the runtime is shutting down
         }
+    }
+
+    /// Returns a stream of the keys that change.
+    pub fn changes(&self) -> Changes {
+        Changes { mirror: self.clone(), unseen: None }
     }
 
     /// Returns the time since the cluster last confirmed that the mirror was current. A healthy cluster does
@@ -137,8 +226,12 @@ impl Source {
             }
         }
 
+        snapshot.cluster.clone_from(&range.cluster);
         let watch = watch.from(snapshot.revision + 1).in_cluster(range.cluster);
-        Ok((State { snapshot: Arc::new(snapshot), confirmed_at, error: None }, watch))
+        Ok((
+            State { snapshot: Arc::new(snapshot), confirmed_at, error: None, readers: Mutex::default() },
+            watch,
+        ))
     }
 
     /// Keeps the mirror current, and reads all keys again whenever the watch cannot continue.
@@ -150,7 +243,7 @@ impl Source {
                 match self.load().await {
                     Ok((loaded, watch)) => {
                         retries.succeeded();
-                        state.send_replace(loaded);
+                        state.send_modify(|state| state.replace(loaded));
                         break watch;
                     }
                     Err(error) => pause_after(&state, error.cause, &mut retries).await,
@@ -200,7 +293,7 @@ impl Source {
 
                 let count = pending.partition_point(|change| change.revision() <= complete);
                 for change in pending.drain(..count) {
-                    self.apply(Arc::make_mut(&mut state.snapshot), change);
+                    self.apply(state, change);
                 }
                 count > 0
             });
@@ -227,13 +320,21 @@ impl Source {
         }
     }
 
-    fn apply(&self, snapshot: &mut Snapshot, change: WatchEvent) {
+    fn apply(&self, state: &mut State, change: WatchEvent) {
+        let snapshot = Arc::make_mut(&mut state.snapshot);
         snapshot.revision = change.revision();
-        match change {
-            WatchEvent::Put { item, .. } => snapshot.items.insert(self.name(&item.key), Arc::new(item)),
-            WatchEvent::Delete { key, .. } => snapshot.items.remove(&self.name(&key)),
-            WatchEvent::Progress { .. } => None,
+        let (name, item) = match change {
+            WatchEvent::Put { item, .. } => (self.name(&item.key), Some(Arc::new(item))),
+            WatchEvent::Delete { key, .. } => (self.name(&key), None),
+            WatchEvent::Progress { .. } => return,
         };
+
+        let exists = item.is_some();
+        let old = match item {
+            Some(item) => snapshot.items.insert(name.clone(), item),
+            None => snapshot.items.remove(&name),
+        };
+        state.note_change(&name, old.is_some(), exists);
     }
 
     fn name(&self, key: &str) -> String {

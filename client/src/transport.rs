@@ -9,15 +9,16 @@ mod attempt;
 mod cluster_check;
 mod hedged;
 
-pub(crate) use cluster_check::IDENTITY_PATH;
+pub(crate) use cluster_check::{Binding, IDENTITY_PATH};
+#[cfg(feature = "cli")]
+pub(crate) use cluster_check::{STRAGGLER_WAIT, conflict};
 
 use crate::boot_clock::BootInstant;
 use crate::connections::{Connections, Scheme, describe};
 use crate::connector::ConnectTimeouts;
-use crate::credentials::Token;
+use crate::credentials::{Token, set_variable};
 use crate::endpoints::Endpoints;
 use crate::error::{Cause, SetupError};
-use crate::expected_cluster::ExpectedCluster;
 use crate::retry::{Attempt, EndpointFault, KEY_MEMORY, RetryState, Step};
 use crate::session::{Session, Ticket};
 use balsa_wire::cluster::ClusterAnswer;
@@ -28,7 +29,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use reqwest::header::HeaderMap;
 use reqwest::{Method, Response};
-use std::sync::{Arc, Once, OnceLock};
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 /// The initial connect timeout for an endpoint. It can grow to half of the attempt timeout, but no further,
@@ -65,8 +66,6 @@ pub(crate) struct Request {
     /// Whether the request bypasses the connection queue and is hedged, because a delay could cost a lease or
     /// a lock.
     pub(crate) is_urgent: bool,
-    /// The cluster that the request is meant for, instead of the one that the client expects by now.
-    pub(crate) cluster: Option<Arc<str>>,
 }
 
 /// The condition under which a request may be retried.
@@ -109,9 +108,9 @@ pub(crate) struct Transport {
     /// unfinished, the cluster must retain the responses to all later requests in the same session.
     waiting_session: OpenSession,
     attempt_timeout: Duration,
-    pub(crate) expected_cluster: Option<ExpectedCluster>,
-    /// The ID of the first cluster that has served a request.
-    pub(crate) reached_cluster: OnceLock<String>,
+    pub(crate) binding: Binding,
+    /// The headers that name the locks and keys of a parent command such as `balsa lock`.
+    inherited: Vec<(&'static str, String)>,
 }
 
 /// A client session for deduplicating writes, opened on first use. The mutex is held while opening, so that
@@ -143,6 +142,7 @@ impl Transport {
         let attempt_timeout = attempt_timeout(timeout);
         let max = attempt_timeout / 2;
         let connect_timeouts = ConnectTimeouts { initial: CONNECT_TIMEOUT_INITIAL.min(max), max };
+        let inherited = header::INHERITED.map(|(variable, name)| Some((name, set_variable(variable)?)));
 
         Ok(Transport {
             connections: Connections::new(&scheme, connect_timeouts)?,
@@ -154,8 +154,8 @@ impl Transport {
             session: OpenSession::default(),
             waiting_session: OpenSession::default(),
             attempt_timeout,
-            expected_cluster: None,
-            reached_cluster: OnceLock::new(),
+            binding: Binding::default(),
+            inherited: inherited.into_iter().flatten().collect(),
         })
     }
 
@@ -285,7 +285,7 @@ impl Transport {
             let began = Instant::now();
             let limit = left.min(self.attempt_timeout);
             let address = endpoint.as_str();
-            let sending = self.at_expected_cluster(address, request, limit, |request| async move {
+            let sending = self.at_own_cluster(address, request, limit, |request| async move {
                 let response = self.send(self.build_request(address, &request)?, address, &request).await?;
                 if response.status().is_success() {
                     Ok(response)
@@ -373,7 +373,6 @@ impl Transport {
     }
 
     /// Returns the endpoints that this client was configured with.
-    #[cfg(feature = "cli")]
     pub(crate) fn given(&self) -> Vec<String> {
         self.with_endpoints(|endpoints| endpoints.given_addresses().map(str::to_owned).collect())
     }
@@ -388,14 +387,7 @@ impl Transport {
             });
         });
 
-        // A node without a leader may be a former member, so its cluster ID does not count.
         let leader = text(headers, header::LEADER);
-        if leader.is_some()
-            && let Some(cluster) = text(headers, header::CLUSTER)
-        {
-            self.reached_cluster.get_or_init(|| cluster.to_owned());
-        }
-
         let to_probe = self.with_endpoints(|endpoints| endpoints.answered(endpoint, leader, Instant::now()));
         let Some(address) = to_probe else { return };
 
@@ -569,7 +561,6 @@ pub(crate) fn plain(method: Method, target: String, retry: Retry) -> Request {
         server_wait: Duration::ZERO,
         is_long_running: false,
         is_urgent: false,
-        cluster: None,
     }
 }
 

@@ -9,7 +9,7 @@ use crate::observed::{Observed, is_healthy_voter};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
 use balsa_backup::Location;
-use balsa_client::{AtomicFile, check_backup_stdout, is_stdout};
+use balsa_client::{AtomicFile, check_backup_stdout, is_stdout, prepare_to_replace_backup};
 use balsa_wire::backup::{BackupAnswer, Reader};
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
@@ -46,7 +46,7 @@ pub async fn run(context: &Context, file: &Path) -> Outcome<()> {
     // The backup is complete even if nobody reads the summary, so an error from printing it is ignored.
     if is_stdout(file) {
         check_backup_stdout().map_err(|why| Failure(why.into()))?;
-        let response = receive(context, "standard output", &mut io::stdout()).await?;
+        let response = receive(context, None, &mut io::stdout()).await?;
         // After `2>&1`, the summary would end up in the backup.
         if !is_stdout(Path::new("/dev/stderr")) {
             let _ = writeln!(io::stderr(), "{}: {}", file.display(), describe(&response));
@@ -74,7 +74,7 @@ async fn save(context: &Context, file: &Path) -> Outcome<BackupAnswer> {
     let response = tokio::select! {
         biased;
         Ok(()) = interrupted(), if !is_pipe => return Err(Failure(format!("interrupted; {name} was not written"))),
-        response = receive(context, &name, &mut output) => response?,
+        response = receive(context, Some(file), &mut output) => response?,
     };
     output.finish().map_err(failed)?;
     Ok(response)
@@ -89,8 +89,9 @@ async fn interrupted() -> io::Result<()> {
     }
 }
 
-/// Streams a backup from a member into `into`, which error messages call `name`.
-async fn receive(context: &Context, name: &str, into: &mut dyn Write) -> Outcome<BackupAnswer> {
+/// Streams a backup from a member into `into`, which is to replace `file`, or else is standard output.
+async fn receive(context: &Context, file: Option<&Path>, into: &mut dyn Write) -> Outcome<BackupAnswer> {
+    let name = file.map_or_else(|| "standard output".to_owned(), |file| file.display().to_string());
     let failed = |error: &dyn Display| Failure(format!("{name}: {error}"));
     let mut progress = if io::stderr().is_terminal() { Progress::start() } else { Progress::quiet() };
 
@@ -100,7 +101,10 @@ async fn receive(context: &Context, name: &str, into: &mut dyn Write) -> Outcome
 
     let mut reader = Reader::default();
     while let Some(bytes) = stream.next().await? {
-        reader.check(&bytes).map_err(|error| failed(&error))?;
+        let header = reader.check(&bytes).map_err(|error| failed(&error))?;
+        if let Some(file) = file.filter(|_| header.is_some()) {
+            prepare_to_replace_backup(file, &reader).map_err(|error| failed(&error))?;
+        }
         into.write_all(&bytes).map_err(|error| failed(&error))?;
         let steps = reader.taken() / PROGRESS_BYTES;
         if steps > 0 {

@@ -218,7 +218,11 @@ async fn a_signal_deletes_the_partial_file_and_keeps_the_previous_backup() -> Ou
     let cluster = slow_node().await?;
     let folder = tempfile::tempdir().context("create a directory")?;
     let file = folder.path().join("balsa.backup");
-    std::fs::write(&file, "previous").context("write a file")?;
+    // The start of a backup stands for the previous one, because a whole one would take too long.
+    begin_backup(&cluster, "", &file).await?.kill().await.context("end a backup")?;
+    std::fs::rename(file.with_added_extension("partial"), &file).context("keep the backup")?;
+    let previous = std::fs::read(&file).context("read the file")?;
+
     // The signals that the test runner ignores, such as SIGHUP under `nohup`, cannot reach its children.
     let stopping = [Signal::TERM, Signal::INT, Signal::HUP].into_iter().filter(|it| !is_ignored(*it));
     let cases = stopping.map(|signal| ("", vec![signal]));
@@ -237,7 +241,7 @@ async fn a_signal_deletes_the_partial_file_and_keeps_the_previous_backup() -> Ou
             "{done:?}"
         );
         assert_eq!(std::fs::read_dir(&folder).context("list the directory")?.count(), 1);
-        assert_eq!(std::fs::read_to_string(&file).context("read the file")?, "previous");
+        assert!(std::fs::read(&file).context("read the file")? == previous);
     }
     Ok(())
 }

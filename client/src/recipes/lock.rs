@@ -3,7 +3,7 @@
 
 use super::keep_alive::{KeepAlive, RENEWALS_PER_TTL};
 use super::kept_lease::KeptLease;
-use super::long_wait::{self, REQUEST_WAIT_MAX};
+use super::long_wait::{self, POLL_INTERVAL, REQUEST_WAIT_MAX};
 use super::validity::{Renewal, Schedule, Validity};
 use crate::boot_clock::BootInstant;
 use crate::client::{Client, RequestFuture, with_json};
@@ -159,7 +159,7 @@ impl LockRequest {
                     }
                 }
             }
-            _ => self.request_across_rotations(lease).await?,
+            _ => self.request_until_timeout(lease).await?,
         };
 
         let (keep_alive, own_lease) = match keep_alive {
@@ -173,19 +173,21 @@ impl LockRequest {
         Ok(Lock::new(self.client, self.name, held.token, keep_alive, own_lease))
     }
 
-    /// Waits for the lock with one request. The queue drops a request whose token has ended, so it is sent again
-    /// if the token was rotated.
-    async fn request_across_rotations(&self, lease: Option<u64>) -> Result<LockAnswer, WriteError> {
+    /// Waits for the lock with one request. That is sent again if the queue has dropped it and the token was
+    /// rotated, or if a client of the etcd API holds the lock, behind which no request can queue.
+    async fn request_until_timeout(&self, lease: Option<u64>) -> Result<LockAnswer, WriteError> {
         let end = BootInstant::now().after(self.wait);
         let mut wait = self.wait;
         loop {
             let began = Instant::now();
             let result = self.request(lease, wait).await;
 
-            let was_dropped =
-                result.as_ref().is_err_and(|error| error.cause().code() == Some(Code::LockLost));
-            if !was_dropped || !self.client.transport().has_new_token(began) {
-                return result;
+            match result.as_ref().err().and_then(|error| error.cause().code()) {
+                Some(Code::LockLost) if self.client.transport().has_new_token(began) => {}
+                Some(Code::LockBusy) if end.left() > 2 * POLL_INTERVAL => {
+                    tokio::time::sleep(POLL_INTERVAL).await
+                }
+                _ => return result,
             }
             wait = end.left();
         }

@@ -18,7 +18,7 @@ pub(super) const REQUEST_WAIT_MAX: Duration = Duration::from_secs(600);
 /// The longest time that nodes let a request with a lease wait in a lock's queue: a year.
 const QUEUE_WAIT_MAX: Duration = Duration::from_secs(8_760 * 3_600);
 /// How often a client that waits for a lock polls the lock's state while it has no lock request in flight.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits up to `wait` for the lock `name`. `request` sends one lock request with the given wait.
 /// `dedicated_lease` is the lease of those requests, if nothing else uses that lease.
@@ -42,7 +42,11 @@ pub(super) async fn acquire<F: Future<Output = Result<LockAnswer, WriteError>>>(
 
         match (&error, dedicated_lease) {
             // This client is no longer in the lock's queue, so there is no point in polling the lock.
-            _ if matches!(error.cause().code(), Some(Code::LockBusy | Code::LockLost)) => {}
+            _ if error.cause().code() == Some(Code::LockLost) => {}
+            // A request is rejected at once while a client of the etcd API holds the lock.
+            _ if error.cause().code() == Some(Code::LockBusy) => {
+                tokio::time::sleep(POLL_INTERVAL.min(end.left())).await
+            }
             // The request may still be in the queue, where the lease identifies it.
             (WriteError::Unknown(_) | WriteError::Applied(_), Some(lease)) => {
                 if let Some(held) = poll(client, name, lease, end).await? {

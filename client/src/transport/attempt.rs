@@ -11,7 +11,7 @@ use crate::retry::Attempt;
 use balsa_wire::header;
 use balsa_wire::problem::{CONTENT_TYPE, Problem};
 use bytes::{Bytes, BytesMut};
-use reqwest::{RequestBuilder, Response, StatusCode};
+use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -43,7 +43,7 @@ impl Transport {
         let end = began + left;
         let time_for_headers = || limit.min(left).saturating_sub(began.elapsed());
         let check_timeout = limit.min(self.attempt_timeout) / 2;
-        let sending = self.at_expected_cluster(endpoint, request, check_timeout, |request| async move {
+        let sending = self.at_own_cluster(endpoint, request, check_timeout, |request| async move {
             let builder = self.build_request(endpoint, &request)?;
             let builder = with_attempt_headers(builder, &request, write_id, time_for_headers());
             let sent = tokio::time::timeout(time_for_headers(), self.send(builder, endpoint, &request)).await;
@@ -80,7 +80,6 @@ impl Transport {
 
     /// Sends a read-only request to one endpoint, without retries. If the endpoint has several addresses,
     /// tries each until one connects.
-    #[cfg(feature = "failover")]
     pub(crate) async fn send_once(
         self: &Arc<Self>,
         endpoint: &str,
@@ -146,7 +145,8 @@ impl Transport {
         {
             builder = builder.bearer_auth(token);
         }
-        for (name, value) in &request.headers {
+        let inherited = self.inherited.iter().filter(|_| request.method != Method::GET);
+        for (name, value) in request.headers.iter().chain(inherited) {
             builder = builder.header(*name, value.as_bytes());
         }
         Ok(builder.body(request.body.clone()))
@@ -181,7 +181,8 @@ impl Transport {
         let is_node = response.headers().contains_key(header::REVISION);
         if is_node {
             match self.check_cluster(endpoint, &response, sent) {
-                Ok(()) => self.note_response(endpoint, response.headers()),
+                Ok(true) => self.note_response(endpoint, response.headers()),
+                Ok(false) => {}
                 // This request exists to learn the cluster's ID, so it may reach any cluster.
                 Err(_) if sent.target == IDENTITY_PATH => {}
                 Err(attempt) => return Err(attempt),

@@ -70,7 +70,7 @@ async fn an_import_whose_first_response_is_lost_does_not_succeed() {
 #[tokio::test]
 async fn a_command_whose_lock_is_lost_has_failed() {
     let granted = Reply::ok(r#"{"lease":3,"ttl_ms":3000}"#);
-    let locked = Reply::ok(r#"{"name":"l","token":4,"lease":3,"ttl_ms":3000}"#);
+    let locked = Reply::ok(r#"{"name":"l","token":4,"lease":3,"ttl_ms":3000}"#).leader("127.0.0.1:1");
     let done = balsa([granted, locked, Reply::Hang], "lock l --ttl 3000ms -- sleep 1000").await;
     let said = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.code() == Some(1) && said.contains("the lock was lost"), "{done:?}");

@@ -185,7 +185,8 @@ async fn a_leader_among_the_endpoints_is_followed() {
     for _ in 0..6 {
         client.get("a").await.unwrap();
     }
-    assert!(follower.heads().len() <= 1 && leader.heads().len() >= 5);
+    let reads = |stub: &Stub| stub.heads().iter().filter(|head| head.starts_with("GET /v1/kv/")).count();
+    assert!(reads(&follower) <= 1 && reads(&leader) >= 5);
 }
 
 /// While a lock request is unfinished, the cluster must retain the responses to all later writes in its
@@ -422,7 +423,8 @@ async fn a_foreign_server_among_the_endpoints_is_skipped() {
         let page = format!("HTTP/1.1 {page}\r\ncontent-length: 5\r\n\r\nhello");
         let stranger = Stub::start([Reply::Whole(page)]).await;
         let events = Reply::events("event: progress\ndata: {\"revision\":3}\n\n");
-        let node = Stub::start([put_done(), put_done(), put_done(), put_done(), events]).await;
+        let node = Stub::start([put_done()]).await;
+        node.route("/v1/watch", [events]);
         // Repeat the write with several new clients, because each client starts at a random endpoint.
         for _ in 0..4 {
             let addresses = [stranger.address(), node.address()];

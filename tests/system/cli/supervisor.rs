@@ -4,15 +4,18 @@ use super::values::Store;
 use balsa_harness::failure::Outcome;
 use balsa_harness::keys::KeyFiles;
 
-/// Runs a script in which `hold SCRIPT FLAG…` starts a service under the lock `l`, and `await COMMAND` waits
-/// until the command succeeds.
+/// Shell functions: `hold SCRIPT FLAG…` starts a service under the lock `l`, and `await COMMAND` waits until the
+/// command succeeds.
+pub(super) const PRELUDE: &str = r#"
+    await() { until eval "$1" 2>/dev/null; do ((SECONDS < 90)) || { echo "never: $1" >&2; exit 1; }; sleep 0.02; done; }
+    gone() { [ "$(ps -o stat= -p $(cat pid) | grep -cv Z)" = 0 ]; }
+    hold() { rm -f pid; setsid $balsa lock l "${@:2}" -- bash -c "$1" & holder=$!; await '[ -s pid ]'; }
+    idle='echo $$ >pid; while :; do sleep 0.05 & wait; done'
+    ulimit -c 0"#;
+
+/// Runs a script with the [`PRELUDE`] on a new cluster.
 pub(super) async fn scenario(script: &str) -> Outcome<(String, String)> {
-    let prelude = r#"await() { until eval "$1" 2>/dev/null; do ((SECONDS < 90)) || { echo "never: $1" >&2; exit 1; }; sleep 0.02; done; }
-        gone() { [ "$(ps -o stat= -p $(cat pid) | grep -cv Z)" = 0 ]; }
-        hold() { rm -f pid; setsid $balsa lock l "${@:2}" -- bash -c "$1" & holder=$!; await '[ -s pid ]'; }
-        idle='echo $$ >pid; while :; do sleep 0.05 & wait; done'
-        ulimit -c 0"#;
-    Store::start(&[]).await?.sh(&format!("{prelude}\n{script}"), "").await
+    Store::start(&[]).await?.sh(&format!("{PRELUDE}\n{script}"), "").await
 }
 
 #[tokio::test]
@@ -33,6 +36,22 @@ async fn no_signal_leaves_a_descendant_beside_the_next_holder() -> Outcome<()> {
             hold "bash -c 'trap \"\" TERM; $idle' & trap 'exit 1' QUIT; wait" --ttl 3s --kill-after 200ms
             kill -s $signal $holder
             export -f gone; $balsa lock l --wait 60s -- bash -c gone
+        done"#;
+    scenario(script).await.map(drop)
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn no_descendant_survives_on_a_terminal() -> Outcome<()> {
+    let script = r#"echo "trap '' TERM HUP; $idle" >child
+        for job in 'bash child; true' '(bash child &); sleep 100'; do
+            for end in 'kill $(cat holder)' 'kill -9 $(cat holder)' '$balsa unlock l >&2'; do
+                rm -f pid done
+                on-terminal "$balsa lock l --ttl 3s --kill-after 200ms -- bash -c 'echo \$PPID >holder; $job'
+                    until [ -e done ]; do sleep 0.05; done" >&2 &
+                await '[ -s pid ]'; eval "$end"; await gone
+                touch done; wait $!; $balsa lock l --wait 60s -- true
+            done
         done"#;
     scenario(script).await.map(drop)
 }

@@ -40,8 +40,8 @@ async fn a_failed_command_is_retried_without_a_change() -> Outcome<()> {
 async fn a_rejected_file_does_not_replace_the_good_one() -> Outcome<()> {
     let script = r#"follow --check 'grep -q "^[0-9]" "$1"' -- sh -c 'cat file >>seen'
         await '[ -s seen ]'; put bad; await 'grep -q "check of the new file failed" log'; cat file
-        put 2; await '[ "$(cat seen)" = 12 ]'; ls -A"#;
-    assert_eq!(scenario(script).await?, "1file\nlog\nseen\n");
+        put 2; await '[ "$(cat seen)" = 12 ]'; LC_ALL=C ls -A"#;
+    assert_eq!(scenario(script).await?, "1.file.balsa-cluster\nfile\nlog\nseen\n");
     Ok(())
 }
 
@@ -51,8 +51,11 @@ async fn a_file_that_is_not_accepted_in_place_is_rolled_back() -> Outcome<()> {
         ln -s target file; try false; try 'grep -q 1 file'; chmod 640 file
         put 2; try 'grep -q 1 file'; try 'kill $PPID; exec sleep 100'
         try 'kill -9 $PPID'; try false; try 'grep -q 2 "$1"'
-        ls -A; ls -l target | cut -c1-10; [ -L file ]"#;
-    assert_eq!(scenario(script).await?, "none\nreloaded\n1121reloaded\nfile\ntarget\n-rw-r-----\n");
+        LC_ALL=C ls -A; ls -l target | cut -c1-10; [ -L file ]"#;
+    assert_eq!(
+        scenario(script).await?,
+        "none\nreloaded\n1121reloaded\n.file.balsa-cluster\nfile\ntarget\n-rw-r-----\n"
+    );
     Ok(())
 }
 

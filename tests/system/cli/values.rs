@@ -166,6 +166,10 @@ impl Store {
         self.cluster.address(0).to_string()
     }
 
+    pub(super) fn etcd_address(&self) -> Outcome<String> {
+        self.cluster.argument(0, "--etcd-listen")
+    }
+
     pub(super) fn log(&mut self) -> String {
         self.cluster.process(0).log()
     }
@@ -186,7 +190,7 @@ impl Store {
             headers: &[],
             body: &body.to_string(),
         };
-        send(&self.cluster.argument(0, "--etcd-listen")?, request, WAIT_TIMEOUT).await.context(call)
+        send(&self.etcd_address()?, request, WAIT_TIMEOUT).await.context(call)
     }
 
     async fn etcd_put(&self, key: &str, value: &[u8]) -> Outcome<Response> {

@@ -71,8 +71,8 @@ pub struct PutArgs {
     /// The precondition of the write
     #[command(flatten)]
     pub condition: ConditionArgs,
-    /// Write only if the lock of this name is still held with the token in $BALSA_LOCK_TOKEN, which
-    /// `balsa lock` sets
+    /// Write only if the lock of this name is still held with the token in $BALSA_LOCK_TOKEN. Under
+    /// `balsa lock`, every write needs that lock anyway
     #[arg(long, value_name = "LOCK", conflicts_with_all = ["ttl", "keep_ttl"])]
     pub fence: Option<String>,
 }
@@ -92,8 +92,8 @@ pub struct DeleteArgs {
     /// Print the previous value
     #[arg(long)]
     pub prev: bool,
-    /// Delete only if the lock of this name is still held with the token in $BALSA_LOCK_TOKEN, which
-    /// `balsa lock` sets
+    /// Delete only if the lock of this name is still held with the token in $BALSA_LOCK_TOKEN. Under
+    /// `balsa lock`, every write needs that lock anyway
     #[arg(long, value_name = "LOCK")]
     pub fence: Option<String>,
 }

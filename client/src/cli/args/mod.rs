@@ -425,8 +425,8 @@ Signals are forwarded to the command, and the lock is held until it has stopped.
 this process is killed, the command gets SIGTERM, and SIGKILL before the lock expires. If another client releases the lock,
 the command is killed as soon as that is noticed, normally within a second.
 
-The command receives its fencing token in BALSA_LOCK_TOKEN. With `balsa put --fence NAME`, a former
-holder's writes are rejected.")]
+The command's writes through `balsa` or a client library are rejected once the lock is lost. For other
+systems, the command receives its fencing token in BALSA_LOCK_TOKEN.")]
     Lock(LockArgs),
     /// List the held locks with their holders, how long they have been held, and the number of waiters
     Locks {

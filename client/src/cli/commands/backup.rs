@@ -59,6 +59,11 @@ pub(super) async fn take(client: &Client, output: &Output, args: &BackupArgs) ->
     let mut attempts = 1;
     let summary = loop {
         let backup = client.backup().await.map_err(CliError::Backup)?;
+        if !target.is_stdout() {
+            let failed = |error| CliError::Failed(format!("{}: {error}", args.file.display()));
+            backup.prepare_to_replace(&args.file).map_err(failed)?;
+        }
+
         match receive(backup, &mut target, Progress::new(shows_progress)).await {
             Err(CliError::Backup(ReadError { cause: cause @ Cause::NoAnswer { .. } }))
                 if attempts < ATTEMPTS_MAX && target.can_restart() =>

@@ -196,6 +196,7 @@ impl Exec<'_> {
                 Ok(folders) => {
                     self.output
                         .note(&format!("warning: starting from the cache, which may be outdated: {outage}"));
+                    self.client.transport().start_with(cache.saved_lineage());
                     Environment::new(folders, self.args)?
                 }
                 Err(error) => {
@@ -266,6 +267,10 @@ impl Exec<'_> {
             }
             revision.get_or_insert(read_at);
             folders.push(Folder { prefix: prefix.clone(), items: keys::relative(items, prefix) });
+        }
+
+        if let Some(cache) = &self.cache {
+            cache.check_cluster(self.client).await?;
         }
 
         let environment = Environment::new(folders, self.args)?;

@@ -8,12 +8,9 @@ use crate::cli::requests::permitted;
 use balsa_wire::access::Right;
 use balsa_wire::duration::spoken;
 use balsa_wire::leases::{HeldLock, LockHolder};
-use std::time::Duration;
 
 /// A lock of the etcd API is a key like any other, so finding them all would take a scan of the store.
 const OMISSION: &str = "locks of the etcd API are keys, and are not listed";
-/// The longest time that a command waits to learn whether it must warn.
-const ETCD_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn locks(client: &Client, output: &Output, prefix: &str) -> Result<(), CliError> {
     let mut all = Vec::new();
@@ -70,7 +67,10 @@ fn row(output: &Output, lock: &HeldLock) -> [String; 5] {
 pub(super) async fn unlock(client: &Client, output: &Output, name: &str) -> Result<(), CliError> {
     let state = client.lock_state(name).await?;
     if state.held_through_etcd {
-        print_etcd_warning(output, name);
+        let name = output.escaped(name);
+        return Err(CliError::Failed(format!(
+            "a client of the etcd API holds the lock `{name}`; to release it, delete the oldest key below `{name}/`"
+        )));
     }
     let Some(holder) = state.holder else {
         return Err(CliError::Failed(format!("nobody holds the lock `{}`", output.escaped(name))));
@@ -82,23 +82,6 @@ pub(super) async fn unlock(client: &Client, output: &Output, name: &str) -> Resu
     output
         .print_response(&done, || if done.released { "released" } else { "was released already" }.to_owned());
     Ok(())
-}
-
-/// Warns if a client of the etcd API holds a lock with this name.
-pub(super) async fn warn_of_etcd_lock(client: &Client, output: &Output, name: &str) {
-    if let Ok(Ok(state)) = tokio::time::timeout(ETCD_CHECK_TIMEOUT, client.lock_state(name)).await
-        && state.held_through_etcd
-    {
-        print_etcd_warning(output, name);
-    }
-}
-
-fn print_etcd_warning(output: &Output, name: &str) {
-    output.note(&format!(
-        "warning: a client of the etcd API holds a separate lock `{}`, which does not exclude this one; all users of a lock \
-         must use the same API",
-        output.escaped(name)
-    ));
 }
 
 /// Describes a lock's holder, as in `held by ci-7 for 3 min`.

@@ -6,8 +6,10 @@ use crate::cli::error::CliError;
 use crate::cli::files::value;
 use crate::cli::output::Output;
 use crate::cli::process::child::{ChildProcess, TOKEN_VARIABLE, by_signal, exit_code};
+use crate::cli::process::holdings;
 use crate::cli::process::service::reopen_null_input;
 use crate::cli::process::signals::{Signals, has_terminal};
+use crate::cli::requests::identity;
 use crate::recipes::{KeptLease, Lock, LockRequest};
 use crate::{Client, Fence, WriteError};
 use balsa_wire::problem::{Code, Outcome};
@@ -29,6 +31,8 @@ struct Holder<'a> {
     client: &'a Client,
     output: &'a Output,
     name: &'a str,
+    /// The key that has the holder's value.
+    shown_key: Option<&'a str>,
     ttl: Duration,
     wait: Duration,
     hold_at_least: Duration,
@@ -40,13 +44,23 @@ struct Holder<'a> {
 pub(super) async fn lock(client: &Client, output: &Output, args: LockArgs) -> Result<u8, CliError> {
     let LockArgs { name, ttl, wait, show, value, hold_at_least, holder: flags, command } = args;
     let mut request = client.lock(name.as_str()).owner(owner(&command));
-    if let Some(key) = show {
+    if let Some(key) = &show {
         let shown = value.unwrap_or_else(|| "held".to_owned());
         request = request.show(key, &value::json(shown.into_bytes(), value::QUOTE_IT)?);
     }
 
     let hold_at_least = hold_at_least.unwrap_or_default();
-    let holder = Holder { client, output, name: &name, ttl, wait, hold_at_least, flags, command: &command };
+    let holder = Holder {
+        client,
+        output,
+        name: &name,
+        shown_key: show.as_deref(),
+        ttl,
+        wait,
+        hold_at_least,
+        flags,
+        command: &command,
+    };
     holder.run(request, |_| {}).await
 }
 
@@ -82,6 +96,7 @@ pub(super) async fn elect(client: &Client, output: &Output, args: ElectArgs) -> 
         client,
         output,
         name: &name,
+        shown_key: Some(&name),
         ttl,
         wait,
         hold_at_least: Duration::ZERO,
@@ -186,10 +201,10 @@ impl Holder<'_> {
             let cause = lock.error().map(|cause| format!(": {cause}")).unwrap_or_default();
             Err(CliError::Failed(format!("the lock was lost{when}{cause}")))
         };
-        tokio::select! {
-            () = lock_admin::warn_of_etcd_lock(self.client, self.output, self.name) => {}
-            signal = signals.stopped() => return Ok(by_signal(signal)),
-        }
+        let cluster = match self.client.transport().cluster() {
+            Some(cluster) => cluster,
+            None => identity::cluster_id(self.client).await?,
+        };
         if lock.is_lost() {
             return lost(" before the command could start");
         }
@@ -208,6 +223,10 @@ impl Holder<'_> {
         // On a terminal, the command stays in this process group, so that it can read its input.
         let mut command = Command::new(program);
         command.args(arguments).env(TOKEN_VARIABLE, lock.token().to_string());
+        holdings::pass_fence(command.as_std_mut(), &cluster, lock.name(), lock.token());
+        if let Some(key) = self.shown_key {
+            holdings::pass_leased_key(command.as_std_mut(), key);
+        }
         reopen_null_input(command.as_std_mut());
         let mut running = ChildProcess::start(command, !has_terminal(), margin)?;
         running.set_kill_mode(self.flags.kill_mode, self.flags.kill_after);

@@ -91,6 +91,8 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
         _ => None,
     };
 
+    let is_status = matches!(command, Command::Status(_));
+
     // The client is built on first use, so that a command without a cluster works whatever the endpoints and
     // credentials are.
     let built = LazyLock::new(|| {
@@ -100,7 +102,8 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
         if crate::credentials::is_token_file_ignored() {
             output.note("warning: BALSA_TOKEN is set, so BALSA_TOKEN_FILE is ignored; unset BALSA_TOKEN to use the file");
         }
-        expected_cluster.iter().fold(builder(), Builder::expect_cluster).build()
+        let built = expected_cluster.iter().fold(builder(), Builder::expect_cluster).build();
+        if is_status { built.map(Client::for_any_cluster) } else { built }
     });
     let client = || built.as_ref().cloned().map_err(|error| CliError::Usage(error.to_string()));
 
@@ -174,7 +177,7 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
             // Show the other cluster, so that the user can decide whether to accept it.
             Some(mismatch) => {
                 output.note(&format!("warning: {mismatch}"));
-                let other = builder().for_other_cluster().build();
+                let other = builder().for_other_cluster().build().map(Client::for_any_cluster);
                 let other = other.map_err(|error| CliError::Usage(error.to_string()))?;
                 status::status(&other, output, args).await?;
             }

@@ -7,6 +7,7 @@ use crate::cli::args::RegisterArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 use crate::cli::process::child::ChildProcess;
+use crate::cli::process::holdings;
 use crate::cli::process::service::{self, Interruption, Service};
 use crate::cli::process::signals::Signals;
 use registration::Registration;
@@ -25,7 +26,9 @@ const DELETION_WAIT: Duration = Duration::from_secs(1);
 pub(super) async fn run(client: &Client, output: &Output, args: &RegisterArgs) -> Result<u8, CliError> {
     let mut registration = Registration::new(client, output, args)?;
     let mut signals = Signals::for_service(args.service.stop_signal)?;
-    let mut service = Service::start(service::command(&args.service), &args.service, &mut signals)?;
+    let mut command = service::command(&args.service);
+    holdings::pass_leased_key(&mut command, &args.key);
+    let mut service = Service::start(command, &args.service, &mut signals)?;
 
     let (health, is_healthy) = watch::channel(args.check.is_none());
     let advertise =

@@ -8,7 +8,6 @@ use crate::cli::args::{Format, StatusArgs};
 use crate::cli::error::{CliError, is_rejection};
 use crate::cli::output::Output;
 use crate::cli::process::service::StateLog;
-use crate::cli::requests::identity;
 use crate::client::NodeStatus;
 use crate::error::Cause;
 use crate::transport::{BufferedResponse, Retry, parse, plain};
@@ -75,7 +74,7 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
         let is_open = output.status(&report, keys, &backups::describe(&backups));
         print_other_nodes(output, &poll, report.state.slot);
 
-        match identity::conflict(&poll.clusters) {
+        match crate::transport::conflict(&poll.clusters) {
             Some(conflict) if args.check && !args.watch => return Err(CliError::Failed(conflict)),
             Some(conflict) => output.note(&conflict),
             None => {}
@@ -124,8 +123,12 @@ fn check_health(report: &NodeStatus, verdict: Verdict, must_be_healthy: bool) ->
 /// A request with a short timeout ends before the node rejects it, so the timeout error alone would blame a
 /// node that is healthy.
 pub(in crate::cli) async fn outage(endpoints: &str) -> Option<String> {
-    let client =
-        Client::builder().endpoints(address::endpoints(endpoints)).timeout(OUTAGE_TIMEOUT).build().ok()?;
+    let client = Client::builder()
+        .endpoints(address::endpoints(endpoints))
+        .timeout(OUTAGE_TIMEOUT)
+        .build()
+        .ok()?
+        .for_any_cluster();
     let poll = query_all(&client, Format::Json).await;
     let report = best(&poll.responses)?;
     let Verdict { tone, title, text } = with_name(report.state.verdict.clone(), report);

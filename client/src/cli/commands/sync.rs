@@ -5,6 +5,7 @@
 //! backoff.
 
 mod hooks;
+mod origin;
 mod render;
 
 use super::export;
@@ -19,6 +20,7 @@ use crate::cli::process::child::by_signal;
 use crate::cli::process::signals::{Received, Signals};
 use crate::{Cause, Client, Mirror};
 use hooks::Hooks;
+use origin::Origin;
 use render::Contents;
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -213,6 +215,11 @@ impl FileSync<'_> {
     async fn update(&mut self, mirror: &Mirror) -> Result<(), Setback> {
         let file = &self.args.file;
         let snapshot = mirror.snapshot();
+        let origin = match Origin::check(self.client, self.args, snapshot.cluster.as_deref()).await {
+            Ok(origin) => origin,
+            Err(error @ CliError::Read(_)) => return Err(Setback::Transient(error)),
+            Err(error) => return Err(cannot_update(file, error)),
+        };
         let rendered = match render::render(self.client, self.args, &snapshot).await {
             Ok(Some(rendered)) => rendered,
             Ok(None) => {
@@ -236,9 +243,9 @@ impl FileSync<'_> {
         match rendered.contents {
             Contents::File(contents) => {
                 let contents = self.apply_render_command(contents).await?;
-                self.update_file(&contents).await?;
+                self.update_file(&contents, origin).await?;
             }
-            Contents::Directory(files) => obstacles = self.update_directory(files).await?,
+            Contents::Directory(files) => obstacles = self.update_directory(files, origin).await?,
         }
 
         if self.is_command_due {
@@ -275,7 +282,7 @@ impl FileSync<'_> {
         Ok(output)
     }
 
-    async fn update_file(&mut self, contents: &[u8]) -> Result<(), Setback> {
+    async fn update_file(&mut self, contents: &[u8], origin: Origin<'_>) -> Result<(), Setback> {
         let SyncArgs { file, mode, check_in_place, .. } = self.args;
         let failed = |error: std::io::Error| cannot_update(file, error);
         let rejected = |error: CliError| Setback::Transient(keeping(error));
@@ -284,10 +291,13 @@ impl FileSync<'_> {
             trial::roll_back(file).map_err(failed)?;
         }
         if has_contents(file, contents, *mode) {
+            // A file that is current may be in a directory that this user cannot write.
+            let _ = self.record(origin, None);
             return Ok(());
         }
 
         self.hooks.check(contents).await.map_err(rejected)?;
+        self.record(origin, None)?;
         if let Some(script) = check_in_place {
             // If a step fails, dropping the trial restores the old file.
             let trial = Trial::begin(file).map_err(failed)?;
@@ -303,7 +313,11 @@ impl FileSync<'_> {
     }
 
     /// Updates every file that it can, and returns the local entries that are in the way of the others.
-    async fn update_directory(&mut self, mut files: Files) -> Result<BTreeSet<String>, Setback> {
+    async fn update_directory(
+        &mut self,
+        mut files: Files,
+        origin: Origin<'_>,
+    ) -> Result<BTreeSet<String>, Setback> {
         let SyncArgs { prefix, file: path, mode, .. } = self.args;
         let failed = |error: anyhow::Error| cannot_update(path, error);
 
@@ -312,6 +326,8 @@ impl FileSync<'_> {
         if let Some(warning) = directory.check_prefix(prefix, &files, self.switching).map_err(failed)? {
             self.output.note(&format!("warning: {}", self.output.escaped(&warning)));
         }
+
+        self.record(origin, Some(&directory))?;
 
         let copies = directory.adopt(&files).map_err(failed)?;
         self.output.warn_about(copies.iter(), "saved a local edit here, because the file follows its key");
@@ -324,6 +340,15 @@ impl FileSync<'_> {
         directory.record_prefix(prefix).map_err(failed)?;
         self.switching = Switching::Never;
         Ok(obstacles)
+    }
+
+    /// Records the cluster whose keys the target is about to get.
+    fn record(&self, origin: Origin<'_>, directory: Option<&Directory>) -> Result<(), Setback> {
+        if let Some(copy) = origin.record(directory).map_err(|error| cannot_update(&self.args.file, error))? {
+            self.output
+                .note(&format!("following a new cluster; the previous contents are in {}", copy.display()));
+        }
+        Ok(())
     }
 
     /// Makes the files the directory's current version, if the checks accept them.

@@ -72,6 +72,11 @@ pub(in crate::cli) fn is_synced(root: &Path) -> bool {
     root.join(STATE_DIRECTORY).is_dir()
 }
 
+/// Returns the path of the record of the clusters whose keys a directory has had.
+pub(in crate::cli) fn cluster_record(root: &Path) -> PathBuf {
+    root.join(STATE_DIRECTORY).join("cluster")
+}
+
 /// Fails unless each key names a file inside the directory.
 pub(in crate::cli) fn check_names(files: &Files) -> anyhow::Result<()> {
     for name in files.keys() {

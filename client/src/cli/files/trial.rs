@@ -66,7 +66,8 @@ pub(in crate::cli) fn roll_back(file: &Path) -> io::Result<()> {
     if previous.try_exists()? { fs::rename(previous, target) } else { Ok(()) }
 }
 
-fn record_of(file: &Path, extension: &str) -> PathBuf {
+/// Returns the path of a hidden record beside a file.
+pub(in crate::cli) fn record_of(file: &Path, extension: &str) -> PathBuf {
     let mut name = OsString::from(".");
     name.extend(file.file_name());
     file.with_file_name(name).with_added_extension(extension)

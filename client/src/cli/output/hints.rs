@@ -52,7 +52,7 @@ impl<'a> UndoHint<'a> {
 
     fn command(self, revisions: &Revisions) -> String {
         // In another cluster, the same revisions are other changes.
-        let cluster = self.client.transport().reached_cluster.get();
+        let cluster = self.client.transport().cluster();
         let cluster = cluster.map(|id| format!(" --cluster {id}")).unwrap_or_default();
         let prefix = prefix_option(self.output, self.prefix);
         let whole = if self.all_or_nothing { " --all-or-nothing" } else { "" };

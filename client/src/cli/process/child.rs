@@ -4,9 +4,10 @@
 //! outlive it.
 
 use super::descendants::Descendants;
+use super::family::{self, Family, MARK_VARIABLE};
 use super::signals::{Received, Signals};
 use super::table::is_stopped_by_quit;
-use super::zombies::{Awaited, has_only_zombies};
+use super::zombies::Awaited;
 use crate::cli::args::KillMode;
 use crate::cli::connection;
 use crate::cli::error::CliError;
@@ -25,14 +26,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Shells report a process that was killed by a signal with this exit code plus the signal number.
 const SIGNAL_EXIT_BASE: i32 = 128;
 /// A script that waits for the end of its input, and then stops the process or group `$1` within `$2`
-/// seconds. BusyBox's `kill` fails on `--`, and dash's `kill -s` needs it.
-const GUARD: &str = r#"trap '' HUP INT QUIT TERM; read _; kill -TERM "$1" && sleep "$2"; kill -KILL "$1""#;
+/// seconds. It also stops the processes of the group `$4` that have the variable `$3`, if that is given.
+/// BusyBox's `kill` fails on `--`, and dash's `kill -s` needs it.
+const GUARD: &str = r#"trap '' HUP INT QUIT TERM; read _
+marked() {
+  [ -z "$1" ] || for process in /proc/[0-9]*; do
+    read -r stat <"$process/stat" && set -- "$1" "$2" ${stat##*) } && [ "$5" = "$2" ] &&
+      tr '\0' '\n' <"$process/environ" | grep -qxF "$1" && echo "${process#/proc/}"
+  done
+}
+found=
+for target in "$1" $(marked "$3" "$4" | grep -vxF -e "$1"); do kill -TERM "$target" && found=yes; done
+[ -z "$found" ] || sleep "$2"
+for target in "$1" $(marked "$3" "$4"); do kill -KILL "$target"; done"#;
 
 /// A running command. It is killed if it is dropped.
 pub(in crate::cli) struct ChildProcess {
     child: Child,
     pid: Pid,
-    has_group: bool,
+    family: Family,
     kill_mode: KillMode,
     /// The time that a shell has to stop its background jobs.
     stop_time: Duration,
@@ -53,9 +65,9 @@ pub(in crate::cli) struct ChildProcess {
 }
 
 impl ChildProcess {
-    /// Starts a command. With a process group of its own, its descendants can be stopped with it, but it
-    /// loses the terminal's input and signals. If this process is killed, the command has `orphan_grace` to
-    /// exit.
+    /// Starts a command. With a process group of its own, it loses the terminal's input and signals. Without
+    /// one, its descendants are found only on Linux. If this process is killed, the command has `orphan_grace`
+    /// to exit.
     pub(in crate::cli) fn start(
         mut command: Command,
         has_group: bool,
@@ -63,6 +75,8 @@ impl ChildProcess {
     ) -> Result<ChildProcess, CliError> {
         if has_group {
             command.process_group(0);
+        } else {
+            command.env(MARK_VARIABLE, family::mark());
         }
         ChildProcess::spawn(command, has_group, orphan_grace)
     }
@@ -92,14 +106,13 @@ impl ChildProcess {
             .and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?))
             .ok_or_else(|| failed(&"it has no ID"))?;
 
-        let target = if has_group { -pid.as_raw_pid() } else { pid.as_raw_pid() };
-        let guard = start_guard(target, orphan_grace);
+        let guard = start_guard(pid, has_group, orphan_grace);
 
         Ok(ChildProcess {
             _awaited: Awaited::new(guard.iter().chain([&child]).filter_map(Child::id).collect()),
             child,
             pid,
-            has_group,
+            family: if has_group { Family::Group(pid) } else { Family::marked(pid) },
             kill_mode: KillMode::Group,
             stop_time: Duration::ZERO,
             stop_signal: Signal::TERM,
@@ -171,7 +184,7 @@ impl ChildProcess {
 
         // The terminal signals all processes of this group, and a second Ctrl-C makes many programs skip
         // their cleanup.
-        if self.has_group || !received.is_from_terminal {
+        if matches!(self.family, Family::Group(_)) || !received.is_from_terminal {
             self.ask_to_stop(received.number, self.reaches_group(received));
         }
     }
@@ -203,13 +216,13 @@ impl ChildProcess {
         let mut exited = None;
         loop {
             match exited {
-                Some(status) if !self.has_descendants() => return Ok((status, false)),
+                Some(status) if !self.family.is_alive() => return Ok((status, false)),
                 // A shell's background jobs ignore SIGINT and SIGQUIT.
                 Some(_) => self.terminate(),
                 None => {}
             }
             if let Some(descendants) = &mut self.descendants {
-                descendants.signal_next(exited.is_some());
+                descendants.signal_next(&mut self.family, exited.is_some());
             }
 
             if limit.is_elapsed() {
@@ -234,7 +247,11 @@ impl ChildProcess {
     }
 
     /// Sends SIGKILL to the command and its descendants.
-    pub(in crate::cli) fn kill(&self) {
+    pub(in crate::cli) fn kill(&mut self) {
+        // Without a group, the processes get a signal one by one, so none may start another one meanwhile.
+        if matches!(self.family, Family::Marked { .. }) {
+            self.send(Signal::STOP.as_raw(), true);
+        }
         self.send(Signal::KILL.as_raw(), true);
     }
 
@@ -244,36 +261,42 @@ impl ChildProcess {
     }
 
     fn ask_to_stop(&mut self, signal: i32, to_group: bool) {
-        if self.has_group && !to_group && self.descendants.is_none() {
-            self.descendants =
-                Some(Descendants::new(self.pid.as_raw_pid(), signal, self.stop_signal, self.stop_time));
+        if !to_group && self.descendants.is_none() {
+            self.descendants = Some(Descendants::new(
+                self.pid.as_raw_pid(),
+                &mut self.family,
+                signal,
+                self.stop_signal,
+                self.stop_time,
+            ));
         }
         self.send(signal, to_group);
     }
 
-    /// Returns whether the exited command has left processes in its group.
-    fn has_descendants(&self) -> bool {
-        self.has_group && process::test_kill_process_group(self.pid).is_ok() && !has_only_zombies(self.pid)
-    }
-
-    fn send(&self, signal: i32, to_descendants: bool) {
-        if self.has_group && to_descendants {
-            balsa_sys::send_signal(-self.pid.as_raw_pid(), signal);
-        } else if self.child.id().is_some() {
-            // The ID of a process that has been waited for may belong to another one by now.
+    fn send(&mut self, signal: i32, to_descendants: bool) {
+        let is_sent = to_descendants && self.family.signal(signal);
+        // The ID of a process that has been waited for may belong to another one by now.
+        if !is_sent && self.child.id().is_some() {
             balsa_sys::send_signal(self.pid.as_raw_pid(), signal);
         }
     }
 }
 
-/// Starts the [`GUARD`] of a process, or of a group if `target` is negative. Its input is a pipe that only
-/// this process holds, so the input ends however this process dies.
-fn start_guard(target: i32, orphan_grace: Duration) -> Option<Child> {
+/// Starts the [`GUARD`] of a command. Its input is a pipe that only this process holds, so the input ends
+/// however this process dies.
+fn start_guard(command: Pid, has_group: bool, orphan_grace: Duration) -> Option<Child> {
     // Under another lock, this process is killed only when that lock has no time left.
     let grace = if std::env::var_os(TOKEN_VARIABLE).is_some() { Duration::ZERO } else { orphan_grace };
+    let target = if has_group { -command.as_raw_pid() } else { command.as_raw_pid() };
 
     let mut guard = Command::new("/bin/sh");
     guard.args(["-c", GUARD, "balsa-guard", &target.to_string(), &grace.as_secs_f32().to_string()]);
+    if !has_group {
+        guard.args([
+            format!("{MARK_VARIABLE}={}", family::mark()),
+            process::getpgrp().as_raw_pid().to_string(),
+        ]);
+    }
     guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
 
     // The guard must survive a signal to this process's group.

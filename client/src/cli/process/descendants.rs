@@ -5,6 +5,7 @@
 //! A second signal would abort many servers. So a process that a script may have signalled or stopped gets it
 //! only when its time is over, in place of SIGKILL.
 
+use super::family::Family;
 use super::script::Script;
 use super::table::{Process, handles, is_background_job, is_shell, processes, reads_output_of};
 use rustix::process::Signal;
@@ -16,9 +17,10 @@ const FOREGROUND_DELAY: Duration = Duration::from_secs(2);
 /// The longest time that processes get to stop, once their script has failed to stop them.
 const LAST_CHANCE: Duration = Duration::from_secs(5);
 
-/// The descendants of a command that has its own process group, and is stopping.
+/// The descendants of a command that is stopping.
 pub(super) struct Descendants {
-    group: i32,
+    /// The command's own ID.
+    leader: i32,
     /// The signal for the processes that have lost their parent, if they handle it. Otherwise they get SIGTERM.
     stop_signal: i32,
     /// The processes that ran when the stop began. Later ones may be a shell's cleanup.
@@ -34,18 +36,24 @@ pub(super) struct Descendants {
 }
 
 impl Descendants {
-    /// Begins a stop that may take `time_limit`. The group's leader is about to get `signal`, or has exited.
-    pub(super) fn new(group: i32, signal: i32, stop_signal: Signal, time_limit: Duration) -> Descendants {
-        let members = members(group);
+    /// Begins a stop that may take `time_limit`. The command is about to get `signal`, or has exited.
+    pub(super) fn new(
+        leader: i32,
+        family: &mut Family,
+        signal: i32,
+        stop_signal: Signal,
+        time_limit: Duration,
+    ) -> Descendants {
+        let members = family.members();
         let pid = |process: &Process| process.pid.as_raw_pid();
         let is_left_to_script = |process: &&Process| may_get_it_from_script(process, &members, signal);
 
         Descendants {
-            group,
+            leader,
             stop_signal: stop_signal.as_raw(),
             initial: members.iter().map(pid).collect(),
             left_to_script: members.iter().filter(is_left_to_script).map(pid).collect(),
-            signalled: BTreeMap::from([(group, signal)]),
+            signalled: BTreeMap::from([(leader, signal)]),
             began: Instant::now(),
             time_limit,
             last_chance_began: None,
@@ -53,7 +61,7 @@ impl Descendants {
     }
 
     /// Signals the processes that are due. Call this repeatedly until the group is gone.
-    pub(super) fn signal_next(&mut self, has_leader_exited: bool) {
+    pub(super) fn signal_next(&mut self, family: &mut Family, has_leader_exited: bool) {
         let are_shells_due = self.began.elapsed() >= FOREGROUND_DELAY.min(self.time_limit / 2);
         let is_time_over = self.began.elapsed() >= self.time_limit;
         if !has_leader_exited && !are_shells_due {
@@ -62,10 +70,10 @@ impl Descendants {
 
         // Without a process table, only the whole group can be signalled.
         if has_leader_exited && processes().next().is_none() {
-            return self.send(-self.group, Signal::TERM.as_raw());
+            return self.send(-self.leader, Signal::TERM.as_raw());
         }
 
-        let members = members(self.group);
+        let members = family.members();
         for process in &members {
             let pid = process.pid.as_raw_pid();
             let has_parent = members.iter().any(|other| other.pid.as_raw_pid() == process.parent);
@@ -111,10 +119,6 @@ impl Descendants {
             balsa_sys::send_signal(target, signal);
         }
     }
-}
-
-fn members(group: i32) -> Vec<Process> {
-    processes().filter(|process| process.group == group && !process.is_zombie).collect()
 }
 
 /// Returns whether a process handles a signal, and its parent is a shell whose trap may pass that on.

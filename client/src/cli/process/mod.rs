@@ -7,6 +7,8 @@ pub(super) mod zombies;
 
 pub(super) mod child;
 mod descendants;
+mod family;
+pub(super) mod holdings;
 mod script;
 pub(super) mod service;
 

@@ -95,6 +95,12 @@ pub(super) fn arguments_of(pid: i32) -> Vec<String> {
     String::from_utf8_lossy(&arguments).split_terminator('\0').map(str::to_owned).collect()
 }
 
+/// Returns whether a process was started with an entry `NAME=VALUE` in its environment.
+pub(super) fn has_variable(pid: i32, entry: &str) -> bool {
+    let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+    environment.split(|byte| *byte == 0).any(|own| own == entry.as_bytes())
+}
+
 /// Returns the file name of a process's program, or the name of BusyBox's applet.
 fn program_of(pid: i32) -> String {
     let file_name = |argument: &String| {

@@ -1,21 +1,16 @@
-//! Finding out which cluster the endpoints belong to, before a command runs.
+//! Finding out which cluster the endpoints belong to, and whether a local copy belongs to it too.
 
 use crate::cli::connection::Connection;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
-use crate::transport::{BufferedResponse, IDENTITY_PATH, Retry, parse, plain, text};
+use crate::lineage::{Identity, Lineage};
+use crate::transport::{BufferedResponse, IDENTITY_PATH, Retry, STRAGGLER_WAIT, parse, plain, text};
 use crate::{Cause, Client, ReadError};
 use balsa_wire::cluster::ClusterAnswer;
 use balsa_wire::header;
 use reqwest::Method;
-use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
-
-/// After the first endpoint has responded, the others get as long again, plus this time. So a hung node
-/// delays a command only briefly.
-const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
 
 /// Returns the ID of the cluster, which any caller may request.
 pub(in crate::cli) async fn cluster_id(client: &Client) -> Result<String, CliError> {
@@ -43,7 +38,7 @@ pub(in crate::cli) async fn announce(client: &Client, output: &Output) {
 
 /// Describes the problem if an endpoint belongs to another cluster than is expected.
 pub(in crate::cli) async fn mismatch(client: &Client) -> Option<String> {
-    let expected = client.transport().expected_cluster.as_ref()?;
+    let expected = client.transport().expected_cluster()?;
     let responses = survey(client, IDENTITY_PATH, usize::MAX).await;
     responses.iter().find_map(|response| expected.mismatch(&response.endpoint, &response.headers))
 }
@@ -52,7 +47,7 @@ pub(in crate::cli) async fn mismatch(client: &Client) -> Option<String> {
 /// own requests.
 pub(in crate::cli) async fn verify_all(client: &Client) -> Result<(), CliError> {
     let transport = client.transport();
-    if transport.expected_cluster.is_none() {
+    if transport.expected_cluster().is_none() {
         return Ok(());
     }
 
@@ -68,54 +63,44 @@ pub(in crate::cli) async fn verify_all(client: &Client) -> Result<(), CliError> 
     Ok(())
 }
 
-/// Fails if the endpoints belong to several clusters. Otherwise, each run of `balsa` would use whichever
-/// responds first.
+/// Fails if the endpoints belong to several clusters.
 pub(in crate::cli) async fn check_one_cluster(client: &Client) -> Result<(), CliError> {
-    if client.transport().given().len() < 2 {
-        return Ok(());
-    }
-
-    let cluster = |response: BufferedResponse| {
-        Some((response.endpoint, text(&response.headers, header::CLUSTER)?.to_owned()))
-    };
-    let clusters = survey(client, IDENTITY_PATH, usize::MAX).await.into_iter().filter_map(cluster).collect();
-    conflict(&clusters).map_or(Ok(()), |conflict| Err(CliError::Usage(conflict)))
+    client.transport().compare_endpoints(survey_timeout(client)).await.map_err(CliError::Usage)
 }
 
-/// Returns an error message if `clusters`, which maps endpoints to cluster IDs, contains different IDs.
-pub(in crate::cli) fn conflict(clusters: &BTreeMap<String, String>) -> Option<String> {
-    let (endpoint, cluster) = clusters.first_key_value()?;
-    let (other_endpoint, other_cluster) = clusters.iter().find(|(_, other)| *other != cluster)?;
-    Some(format!(
-        "the endpoints belong to different clusters: {endpoint} to {cluster}, and {other_endpoint} to {other_cluster}; \
-         list the nodes of only one cluster in --endpoints or BALSA_ENDPOINTS"
-    ))
-}
-
-/// Sends a request to all endpoints, and returns up to `wanted` responses.
-///
-/// Nodes without a leader are left out: after `recover`, former members may still run under the old cluster
-/// ID.
-async fn survey(client: &Client, path: &str, wanted: usize) -> Vec<BufferedResponse> {
-    let limit = (client.timeout() / 3).max(STRAGGLER_WAIT).min(client.timeout());
-    let mut requests = JoinSet::new();
-    for endpoint in client.transport().given() {
-        let transport = client.transport().clone();
-        let request = plain(Method::GET, path.to_owned(), Retry::Idempotent);
-        requests.spawn(async move { transport.send_once(&endpoint, &request, limit).await });
-    }
-
-    let started = Instant::now();
-    let mut deadline = started + limit;
-    let mut responses = Vec::new();
-    while responses.len() < wanted
-        && let Ok(Some(ended)) = timeout_at(deadline, requests.join_next()).await
-    {
-        let Ok(Ok(response)) = ended else { continue };
-        deadline = deadline.min(Instant::now() + started.elapsed() + STRAGGLER_WAIT);
-        if response.headers.contains_key(header::LEADER) {
-            responses.push(response);
+/// Returns the lineage of a local copy once it has the keys of `cluster`, given the `recorded` one. Fails if the
+/// copy belongs to an unrelated cluster. `path` is what the user deletes to move on.
+pub(in crate::cli) async fn follow(
+    client: &Client,
+    mut recorded: Lineage,
+    cluster: &str,
+    path: &Path,
+) -> Result<Lineage, CliError> {
+    let is_accepted =
+        client.transport().expected_cluster().is_some_and(|expected| expected.has_accepted(cluster));
+    if let Some(own) = recorded.current().filter(|own| *own != cluster && !is_accepted) {
+        let responses = survey(client, IDENTITY_PATH, usize::MAX).await;
+        let mut identities =
+            responses.iter().filter_map(|response| Identity::from_headers(&response.headers));
+        let found =
+            identities.find(|found| found.cluster == cluster).ok_or(ReadError { cause: Cause::Deadline })?;
+        if !recorded.admits(&found) {
+            return Err(CliError::Failed(format!(
+                "the local copy is from cluster {}, which the running cluster {cluster} does not continue; restore a backup, or \
+                 to use the new cluster, delete {}",
+                own.escape_debug(),
+                path.display()
+            )));
         }
     }
-    responses
+    recorded.follow(cluster);
+    Ok(recorded)
+}
+
+async fn survey(client: &Client, path: &str, wanted: usize) -> Vec<BufferedResponse> {
+    client.transport().survey(path, wanted, survey_timeout(client)).await
+}
+
+fn survey_timeout(client: &Client) -> Duration {
+    (client.timeout() / 3).max(STRAGGLER_WAIT).min(client.timeout())
 }

@@ -1,9 +1,14 @@
 //! The cache of `balsa exec`: the last usable keys, in a file that only its owner can read.
 
 use super::environment::Folder;
+use crate::Client;
 use crate::cli::connection::Connection;
+use crate::cli::error::CliError;
+use crate::cli::requests::identity;
+use crate::lineage::{Lineage, keep_replaced};
 use anyhow::{Context as _, bail, ensure};
 use balsa_wire::address;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,19 +20,41 @@ pub(super) struct Cache<'a> {
     path: &'a Path,
     prefixes: &'a [String],
     endpoints: BTreeSet<String>,
+    /// The clusters to record with the keys.
+    lineage: Mutex<Lineage>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Contents {
-    /// The endpoints identify the cluster, because its ID cannot be requested during an outage.
+    /// The endpoints identify the cluster during an outage, when its ID cannot be requested.
     endpoints: BTreeSet<String>,
+    /// The [`Lineage`], as text.
+    #[serde(default)]
+    clusters: String,
     folders: Vec<Folder>,
+}
+
+impl Contents {
+    fn lineage(&self) -> Lineage {
+        self.clusters.split_whitespace().collect()
+    }
 }
 
 impl<'a> Cache<'a> {
     pub(super) fn new(path: &'a Path, prefixes: &'a [String]) -> Cache<'a> {
         let endpoints = Connection::current().map_or("", |connection| &connection.endpoints);
-        Cache { path, prefixes, endpoints: address::endpoints(endpoints).map(str::to_owned).collect() }
+        let endpoints = address::endpoints(endpoints).map(str::to_owned).collect();
+        let cache = Cache { path, prefixes, endpoints, lineage: Mutex::default() };
+        *cache.lineage.lock() = cache.saved_lineage();
+        cache
+    }
+
+    /// Fails if the cache is from another cluster than the client's or its ancestors.
+    pub(super) async fn check_cluster(&self, client: &Client) -> Result<(), CliError> {
+        let Some(cluster) = client.transport().cluster() else { return Ok(()) };
+        let lineage = identity::follow(client, self.saved_lineage(), &cluster, self.path).await?;
+        *self.lineage.lock() = lineage;
+        Ok(())
     }
 
     pub(super) fn load(&self) -> anyhow::Result<Vec<Folder>> {
@@ -44,15 +71,21 @@ impl<'a> Cache<'a> {
 
     /// Replaces the cache atomically. Several processes may do that at once.
     pub(super) fn save(&self, folders: Vec<Folder>) -> anyhow::Result<()> {
-        let new = serde_json::to_vec(&Contents { endpoints: self.endpoints.clone(), folders })?;
+        let lineage = self.lineage.lock().clone();
+        let new = serde_json::to_vec(&Contents {
+            endpoints: self.endpoints.clone(),
+            clusters: lineage.to_string(),
+            folders,
+        })?;
         if let Ok(file) = self.path.metadata() {
             let old = self.read()?;
             if old == new && is_own(&file) && file.mode() & 0o077 == 0 {
                 return Ok(());
             }
             // A mistyped path must not destroy another file.
-            if !old.is_empty() {
-                self.parse(&old)?;
+            let saved = if old.is_empty() { Lineage::default() } else { self.parse(&old)?.lineage() };
+            if let Some(replaced) = saved.current().filter(|cluster| Some(*cluster) != lineage.current()) {
+                keep_replaced(self.path, &self.path.with_added_extension(replaced))?;
             }
         }
 
@@ -66,6 +99,13 @@ impl<'a> Cache<'a> {
         file.as_file().sync_all()?;
         file.persist(&path)?;
         Ok(fs::File::open(directory)?.sync_all()?)
+    }
+
+    pub(super) fn saved_lineage(&self) -> Lineage {
+        self.read()
+            .and_then(|bytes| self.parse(&bytes))
+            .map(|contents| contents.lineage())
+            .unwrap_or_default()
     }
 
     fn read(&self) -> anyhow::Result<Vec<u8>> {

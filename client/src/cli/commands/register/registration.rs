@@ -14,7 +14,7 @@ use crate::cli::output::Output;
 use crate::cli::process::service::StateLog;
 use crate::{Cause, Client, ReadError, WriteError};
 use balsa_wire::kv::Item;
-use balsa_wire::problem::{Code, ExtraCode, Problem};
+use balsa_wire::problem::Code;
 use serde_json::value::RawValue;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -32,22 +32,16 @@ pub(super) struct Registration<'a> {
     client: &'a Client,
     output: &'a Output,
     args: &'a RegisterArgs,
+    /// The value to register, which follows the command's own writes of the key.
     value: Box<RawValue>,
     /// The lease that the key may have.
-    lease: Option<Lease>,
+    lease: Option<u64>,
     /// Whether the key had that lease when it was last read or written.
     is_attached: bool,
     /// The revision of the key when it was first read, which is 0 if it did not exist.
     first_revision: Option<u64>,
     was_written: bool,
     log: StateLog,
-}
-
-#[derive(Clone)]
-struct Lease {
-    id: u64,
-    /// Writes only to the cluster that has granted the lease. In a recreated one, the ID may be another client's.
-    client: Client,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -117,7 +111,10 @@ impl<'a> Registration<'a> {
             Ok(State::Withdrawn) => self.log.recovery(self.output, &format!("deregistered `{key}`")),
             Err(error) => {
                 self.log.failure(self.output, &format!("cannot update `{key}`, and will retry"), error);
-                connection::adopt_accepted_cluster();
+                // In another cluster, the lease's ID may be another client's.
+                if connection::adopt_accepted_cluster().is_some() {
+                    self.lease = None;
+                }
             }
         }
 
@@ -144,8 +141,10 @@ impl<'a> Registration<'a> {
     async fn register(&mut self) -> Result<State, CliError> {
         self.renew().await?;
         let item = self.read().await?;
-        let own_lease = self.lease.as_ref().map(|lease| lease.id);
-        if own_lease.is_some() && item.as_ref().is_some_and(|item| item.lease == own_lease) {
+        if let Some(own) = item.as_ref().filter(|item| self.lease.is_some() && item.lease == self.lease) {
+            if let Some(value) = own.value.as_ref().filter(|_| own.content_type.is_none()) {
+                self.value = value.clone();
+            }
             self.is_attached = true;
             return Ok(State::Registered);
         }
@@ -165,7 +164,7 @@ impl<'a> Registration<'a> {
         };
 
         let lease = self.lease_or_grant().await?;
-        let put = lease.client.put(&self.args.key, &self.value);
+        let put = self.client.put(&self.args.key, &self.value);
         let put = match predecessor {
             Some(revision) => put.if_revision(revision),
             None => put.if_absent(),
@@ -173,7 +172,7 @@ impl<'a> Registration<'a> {
 
         // The write may be applied even if it fails or is cancelled.
         self.was_written = true;
-        match put.lease(lease.id).await {
+        match put.lease(lease).await {
             Ok(_) => {
                 self.is_attached = true;
                 Ok(State::Registered)
@@ -185,8 +184,8 @@ impl<'a> Registration<'a> {
 
     /// Renews the lease, or forgets it if it has expired.
     async fn renew(&mut self) -> Result<(), WriteError> {
-        let Some(lease) = &self.lease else { return Ok(()) };
-        match lease.client.keep_lease_within(lease.id, self.interval()).await {
+        let Some(lease) = self.lease else { return Ok(()) };
+        match self.client.keep_lease_within(lease, self.interval()).await {
             Ok(_) => {}
             Err(error) if is_gone(&error) => self.lease = None,
             Err(error) => return Err(error),
@@ -194,17 +193,17 @@ impl<'a> Registration<'a> {
         Ok(())
     }
 
-    async fn lease_or_grant(&mut self) -> Result<Lease, WriteError> {
-        if let Some(lease) = &self.lease {
-            return Ok(lease.clone());
+    async fn lease_or_grant(&mut self) -> Result<u64, WriteError> {
+        if let Some(lease) = self.lease {
+            return Ok(lease);
         }
-        let (granted, client) = self.client.grant_pinned_lease(self.args.ttl).await?;
-        Ok(self.lease.insert(Lease { id: granted.lease, client }).clone())
+        let granted = self.client.grant_lease(self.args.ttl).await?;
+        Ok(*self.lease.insert(granted.lease))
     }
 
     async fn withdraw(&mut self) -> Result<State, CliError> {
-        if let Some(lease) = &self.lease {
-            match lease.client.revoke_lease(lease.id).await {
+        if let Some(lease) = self.lease {
+            match self.client.revoke_lease(lease).await {
                 Err(error) if !is_gone(&error) => return Err(error.into()),
                 _ => self.lease = None,
             }
@@ -218,6 +217,5 @@ impl<'a> Registration<'a> {
 }
 
 fn is_gone(error: &WriteError) -> bool {
-    let is_other_cluster = |problem: &Problem| problem.status == ExtraCode::WrongCluster.about().status;
-    error.cause().code() == Some(Code::LeaseNotFound) || error.cause().problem().is_some_and(is_other_cluster)
+    error.cause().code() == Some(Code::LeaseNotFound)
 }

@@ -74,7 +74,7 @@ impl Directory {
         let mut copies = Vec::new();
         for name in self.current.written() {
             let is_edited = self.is_real_file(&name) && !adopted.contains(&name);
-            if is_edited && let Ok(copy) = self.save(&name) {
+            if is_edited && let Ok(copy) = self.saved_directory().and_then(|saved| self.save(&name, &saved)) {
                 copies.push(copy.display().to_string());
                 adopted.insert(name);
             }
@@ -82,6 +82,15 @@ impl Directory {
 
         self.take_over(&adopted)?;
         Ok(copies)
+    }
+
+    /// Saves copies of all current files in a folder with this name, and returns its path.
+    pub(in crate::cli) fn save_all(&self, folder: &str) -> io::Result<PathBuf> {
+        let saved = self.saved_directory()?.join(folder);
+        for name in self.current.written().iter().filter(|name| self.root.join(name).is_file()) {
+            self.save(name, &saved)?;
+        }
+        Ok(saved)
     }
 
     /// Removes the keys that would replace a foreign file, and returns the entries that are in their way.
@@ -129,9 +138,9 @@ impl Directory {
         fs::read_to_string(self.root.join(PREFIX)).ok()
     }
 
-    /// Copies a file into the state directory, and returns the copy's path.
-    fn save(&self, name: &Path) -> io::Result<PathBuf> {
-        let copy = self.saved_directory()?.join(name).with_added_extension(SAVED);
+    /// Copies a file into `folder`, and returns the copy's path.
+    fn save(&self, name: &Path, folder: &Path) -> io::Result<PathBuf> {
+        let copy = folder.join(name).with_added_extension(SAVED);
         copy.parent().map_or(Ok(()), fs::create_dir_all)?;
         write_private(&copy, &fs::read(self.root.join(name))?)?;
         Ok(copy)
