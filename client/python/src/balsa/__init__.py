@@ -5,6 +5,7 @@ a runtime that blocks instead of suspending.
 """
 
 from ._blocking import Client, connect
+from ._changes import Changes
 from ._client import AsyncClient, connect_async
 from ._errors import (
     BalsaError,
@@ -21,10 +22,11 @@ from ._errors import (
     Unavailable,
 )
 from ._items import Item
-from ._leases import Lease, Registration
+from ._leases import Lease
 from ._locks import Holder, Lock
 from ._mirror import Mirror
 from ._ranges import Keys, Range
+from ._registration import Registration
 from ._snapshot import Snapshot
 from ._txn import Txn, TxnResult
 from ._watch import Change, Watch
@@ -33,6 +35,7 @@ __all__ = [
     "AsyncClient",
     "BalsaError",
     "Change",
+    "Changes",
     "Client",
     "ClusterChanged",
     "Compacted",

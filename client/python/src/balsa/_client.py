@@ -5,17 +5,18 @@ import functools
 import inspect
 import itertools
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Self
 
 from ._errors import BalsaError, Conflict, LeaseLost, NotApplied, OutcomeUnknown
 from ._items import Item, duration, parse_item, path, raw_value
 from ._json import UNPARSED, encode
 from ._leader import Candidate
-from ._leases import Lease, Registration
-from ._locks import Holder, Lock
+from ._leases import Lease
+from ._locks import Holder, Lock, new_lock
 from ._mirror import Mirror
 from ._ranges import Keys, Range, count_keys, read_keys, read_query, read_range
+from ._registration import Registration
 from ._resource import Owner, opens
 from ._settings import FilePath, resolve
 from ._transport import Call, Kind, Transport, post
@@ -23,6 +24,7 @@ from ._txn import Txn, TxnResult, parse_result
 from ._waiting import Queue, now
 from ._watch import Watch
 
+_TTL_SECONDS = 10
 _CONFLICT_PAUSE_MAX_SECONDS = 0.1
 # A slow `change` or a long wait for its turn can use up an update's timeout, although the key is hardly contended.
 _UPDATE_ATTEMPTS_MIN = 20
@@ -53,6 +55,7 @@ class AsyncClient(Owner):
         await self._transport.runtime.shield(self._close())
 
     async def _close(self) -> None:
+        self._transport.begin_to_close()
         try:
             await self._close_resources()
         finally:
@@ -159,11 +162,15 @@ class AsyncClient(Owner):
         """Sets a key, and returns the revision. Bytes, and text with a `content_type`, are stored as they are; the rest as JSON.
 
         With `if_revision`, raises `Conflict` unless the key has that revision, where 0 means that it does not exist. With
-        `fence`, raises `LockLost` unless that lock is still held. With `ttl` or `lease`, the key expires.
+        `fence`, raises `LockLost` unless that lock is still held. With `ttl` or `lease`, the key expires. A key that this client
+        has registered or is elected for keeps its lease.
         """
         if ttl is not None and (lease or fence):
             raise ValueError("ttl cannot be combined with lease or fence; use a lease instead")
-        if fence or content_type == "":
+        owner = self._transport.key_owners.get(key) if ttl is None else None
+        if isinstance(owner, Lock):
+            fence = fence or owner
+        if fence or owner or content_type == "":
             write = Txn().put(key, value, content_type=content_type, lease=lease)
             return (await self._conditional(write, key, if_revision, fence)).revision
         query = {"ttl": duration(ttl)} if ttl is not None else {"lease": str(lease.id)} if lease else None
@@ -265,7 +272,11 @@ class AsyncClient(Owner):
     async def txn(self, txn: Txn) -> TxnResult:
         """Runs a transaction. A condition that does not hold is not an error: check `succeeded`."""
         writes = any("get" not in operation for operation in txn._body["then"] + txn._body["else"])
-        return parse_result(await self._transport.json(post(Kind.WRITE if writes else Kind.READ, "/v1/txn", txn._body)))
+        owners = self._transport.key_owners
+        call = post(Kind.WRITE if writes else Kind.READ, "/v1/txn", txn._with_leases(owners))
+        result = parse_result(await self._transport.json(call))
+        txn._report(result.succeeded, owners)
+        return result
 
     @opens
     async def watch(
@@ -293,23 +304,31 @@ class AsyncClient(Owner):
         return await self._open(Mirror(self._transport, prefix, cache_file), lambda mirror: mirror._start(fallback))
 
     @opens
-    async def lease(self, ttl: float = 10) -> Lease:
-        """Grants a lease, and renews it in the background."""
+    async def lease(self, ttl: float = _TTL_SECONDS) -> Lease:
+        """Grants a lease, and renews it in the background. Keys, registrations, locks and elections can share it."""
         return await self._open(Lease(self._transport, ttl), Lease._grant)
 
     @opens
-    async def register(self, key: str, value: Any, *, ttl: float = 10) -> Registration:
-        """Sets a key that is deleted when the registration is closed, or at most `ttl` after this process dies."""
-        write = functools.partial(self.put, key, value)
-        return await self._open(Registration(self._transport, key, ttl, write), Registration._start)
+    async def register(self, key: str, value: Any, *, ttl: float | None = None, lease: Lease | None = None) -> Registration:
+        """Sets a key that is deleted when the registration is closed, or at most `ttl` (10) after this process dies.
+
+        With `lease`, the key shares that lease. Raises `Conflict` if the key exists without one.
+        """
+
+        def write(value: Any, content_type: str | None, revision: int, lease: Lease) -> Awaitable[int]:
+            return self._put(key, value, content_type, revision, {"lease": str(lease.id)})
+
+        registration = Registration(self._transport, key, self._expiry(ttl, lease), functools.partial(self.item, key), write)
+        return await self._open(registration, lambda registration: registration._start(value))
 
     @opens
-    async def lock(self, name: str, *, ttl: float = 10, wait: float | None = None) -> Lock:
+    async def lock(self, name: str, *, ttl: float | None = None, wait: float | None = None, lease: Lease | None = None) -> Lock:
         """Acquires a lock, in order of arrival. Waits without a limit by default, or raises `LockBusy` after `wait`.
 
-        If this process dies, the lock is released after `ttl`. An outage of that length ends the wait with `LeaseLost`.
+        If this process dies, the lock is released after `ttl` (10). An outage of that length ends the wait with `LeaseLost`. With
+        `lease`, the lock shares that lease, and is lost with it.
         """
-        return await self._open(Lock(self._transport, name, ttl), lambda lock: lock._acquire(wait, {}))
+        return await self._open(new_lock(self._transport, name, self._expiry(ttl, lease)), lambda lock: lock._acquire(wait, {}))
 
     async def holder(self, name: str) -> Holder | None:
         """Returns the holder of a lock or the leader of an election, or `None` if there is none."""
@@ -317,18 +336,38 @@ class AsyncClient(Owner):
         return None if holder is None else Holder(holder["token"], holder.get("owner"))
 
     @opens
-    async def elect(self, name: str, value: Any, *, ttl: float = 10, wait: float | None = None) -> Lock:
-        """Waits to become the leader, like `lock`. While this candidate leads, the key `name` has its value."""
-        return await self._open(Lock(self._transport, name, ttl), lambda lock: lock._acquire(wait, {"key": name, "value": value}))
+    async def elect(
+        self, name: str, value: Any, *, ttl: float | None = None, wait: float | None = None, lease: Lease | None = None
+    ) -> Lock:
+        """Waits to become the leader, like `lock`. While this candidate leads, the key `name` has its value.
 
-    async def lead(self, name: str, value: Any, work: Callable[[Lock], Any], *, ttl: float = 10) -> Any:
+        Raises `Conflict` if that key exists without a lease.
+        """
+        election = new_lock(self._transport, name, self._expiry(ttl, lease))
+        return await self._open(election, lambda lock: lock._acquire(wait, {"key": name, "value": value}))
+
+    async def lead(
+        self, name: str, value: Any, work: Callable[[Lock], Any], *, ttl: float | None = None, lease: Lease | None = None
+    ) -> Any:
         """Runs `work(lock)` whenever this candidate leads, and campaigns again after each loss or outage.
 
         A loss cancels a coroutine. A blocking function must return once `lock.is_lost`. Returns the result of a `work` that ends
-        while it still leads, or `None` when the client is closed.
+        while it still leads, or `None` when the client is closed. Raises `LeaseLost` once a given `lease` is lost.
         """
-        async with self._own(Candidate(self._transport, name, value, ttl)) as candidate:
+        async with self._own(Candidate(self._transport, name, value, self._expiry(ttl, lease))) as candidate:
             return await candidate.run(work)
+
+    def _expiry(self, ttl: float | None, lease: Lease | None) -> float | Lease:
+        """Returns the lease to share, or else the time to live of a new one."""
+        if lease is None:
+            return _TTL_SECONDS if ttl is None else ttl
+        if ttl is not None:
+            raise ValueError("ttl cannot be combined with lease, which has its own")
+        if type(lease) is not Lease or lease._transport is not self._transport:
+            raise TypeError("`lease` must be the result of this client's `lease`")
+        if lease.is_lost:
+            raise LeaseLost(lease._with_cause("the lease was lost"), "lease_not_found")
+        return lease
 
     async def _read(self, key: str, query: Mapping[str, str | int]) -> Any:
         """Returns the response for a key, or `None` if the key does not exist."""
@@ -346,12 +385,15 @@ class AsyncClient(Owner):
 
     async def _replace(self, key: str, old: Item | None, value: Any, fence: Lock | None) -> None:
         revision, content_type, lease = (old.revision, old.content_type, old.lease) if old else (0, None, None)
-        if not fence and content_type != "":
+        owner = self._transport.key_owners.get(key)
+        if not fence and not owner and content_type != "":
             await self._put(key, value, content_type, revision, {"lease": "keep"} if lease else None)
             return
         try:
             await self._conditional(Txn().put(key, value, content_type=content_type, lease=lease), key, revision, fence)
         except LeaseLost:
+            if owner:
+                raise
             raise NotApplied(f"a transaction cannot keep the TTL of {key!r}; attach the key to a lease of this client") from None
 
     async def _conditional(self, write: Txn, key: str, revision: int | None, fence: Lock | None) -> TxnResult:

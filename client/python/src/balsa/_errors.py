@@ -38,7 +38,7 @@ class Compacted(NotApplied):
 
 
 class ClusterChanged(NotApplied):
-    """The endpoints now belong to another cluster, as after a restore."""
+    """The endpoints lead to another cluster than the client's, or a watch or a range cannot continue after a restore."""
 
 
 class LeaseLost(NotApplied):
@@ -59,6 +59,7 @@ _BY_CODE: dict[str, type[NotApplied]] = {
     "lock_busy": LockBusy,
     "lock_lost": LockLost,
     "precondition_failed": Conflict,
+    "wrong_cluster": ClusterChanged,
 }
 
 

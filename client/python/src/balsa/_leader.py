@@ -7,18 +7,24 @@ from collections.abc import Callable
 from typing import Any
 
 from ._errors import BalsaError, LeaseLost, LockLost, OutcomeUnknown, Unavailable
-from ._locks import Lock
+from ._leases import Lease
+from ._locks import Lock, new_lock
 from ._resource import Resource
 from ._retries import Retries
 from ._transport import Transport
+from ._waiting import now
 
 
 class Candidate(Resource):
     """Closing it ends the loop. The lock is released only after the work has stopped."""
 
-    def __init__(self, transport: Transport, name: str, value: Any, ttl: float) -> None:
+    _release_order = 1
+
+    def __init__(self, transport: Transport, name: str, value: Any, expiry: float | Lease) -> None:
         super().__init__(transport)
-        self._name, self._value, self._ttl = name, value, ttl
+        self._name, self._value, self._expiry = name, value, expiry
+        # When the work was told to stop.
+        self._stopped_at: float | None = None
         self._lock: Lock | None = None
         # Only a renewal counts as a success. Work that fails at once would otherwise be reported after every campaign.
         self._retries = Retries(
@@ -29,7 +35,7 @@ class Candidate(Resource):
     async def run(self, work: Callable[[Lock], Any]) -> Any:
         try:
             while self._is_open_here():
-                lock = self._lock = Lock(self._transport, self._name, self._ttl, self._retries)
+                lock = self._lock = new_lock(self._transport, self._name, self._expiry, self._retries)
                 try:
                     await lock._acquire(None, {"key": self._name, "value": self._value})
                     if self._is_open_here():
@@ -39,6 +45,8 @@ class Candidate(Resource):
                 except Exception as error:
                     if self._closed.is_set() and isinstance(error, BalsaError):
                         break
+                    if isinstance(self._expiry, Lease) and self._expiry.is_lost:
+                        raise LeaseLost(f"the lease of the campaign for {self._name!r} was lost", "lease_not_found") from error
                     if not (_is_temporary(error) or (lock.token and lock.is_lost)):
                         raise
                     self._retries.failed(error)
@@ -73,12 +81,20 @@ class Candidate(Resource):
             raise lock._error()
         return working.result()
 
-    async def _release(self) -> None:
+    def _stop(self) -> None:
+        super()._stop()
+        self._stopped_at = self._stopped_at or now()
         if self._lock and self._lock.token:
             self._lock._resign()
+        elif self._lock:
+            self._lock._stop()
+
+    async def _release(self) -> None:
+        self._stop()
+        if self._lock and self._lock.token and self._stopped_at:
             # The work cannot stop while a signal handler has interrupted it.
             if not (self._is_inherited() or (self._transport.blocks and threading.get_ident() == self._thread)):
-                await self._ended.wait_for(self._ttl)
+                await self._ended.wait_for(self._stopped_at + self._lock.ttl - now())
         elif self._lock:
             await self._lock.aclose()
 

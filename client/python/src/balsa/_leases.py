@@ -1,28 +1,31 @@
-"""Leases that renew themselves, and keys that exist for as long as their process does.
+"""Leases that renew themselves.
 
 A lease counts as valid from when its last confirmed renewal was sent, so it ends here before it does in the cluster. Once it
 has ended, it stays lost.
 """
 
 import threading
-from collections.abc import Awaitable, Callable
 
-from ._errors import BalsaError, Conflict, Denied, LeaseLost
+from ._errors import BalsaError, Denied, LeaseLost
 from ._items import duration
 from ._resource import Resource, log
 from ._retries import Retries
 from ._runtime import Lane
+from ._sharing import Sharing
 from ._transport import Call, Kind, Transport, post
 from ._waiting import now, run
 
-_RENEWALS_PER_TTL = 3
+RENEWALS_PER_TTL = 3
 # The part of the time to live that is relied on. The rest allows for late timers and for clocks that drift.
 _TRUSTED_SHARE = 0.9
 _RETRY_PAUSE_SECONDS = 0.1
 
 
 class Lease(Resource):
-    """A lease that is renewed until it is closed. Closing it deletes its keys."""
+    """A lease that is renewed until it is closed. That deletes its keys, and closes the locks and registrations that share it."""
+
+    # The work of a leader may still need the lease.
+    _release_order = 2
 
     def __init__(self, transport: Transport, ttl: float, ends_at_exit: bool = False, retries: Retries | None = None) -> None:
         super().__init__(transport)
@@ -40,6 +43,7 @@ class Lease(Resource):
         )
         # The error of the last renewal, if it has failed.
         self._failure: Exception | None = None
+        self._sharing: Sharing | None = None
 
     @property
     def is_lost(self) -> bool:
@@ -56,12 +60,26 @@ class Lease(Resource):
         end = now() + (float("inf") if timeout is None else timeout)
         while not self.is_lost and now() < end:
             # Timers stop during a suspend, so one long wait could end too late.
-            await self._lost.wait_for(min(self._valid_until - now(), end - now(), 1))
+            await self._lost.wait_for(min(self._time_left(), end - now(), 1))
         return self.is_lost
 
     def wait_lost(self, timeout: float | None = None) -> bool:
         """The blocking form of `await_lost`."""
         return self._block(lambda: self.await_lost(timeout))
+
+    def _time_left(self) -> float:
+        return self._valid_until - now()
+
+    def _share(self) -> Sharing:
+        """Returns the lease's locks and registrations. Like them, it now ends with the program."""
+        with self._mutex:
+            if self._sharing is None:
+                self._sharing, self._at_exit = Sharing(self._transport, self.id), self._transport.runtime.at_exit
+                self._at_exit.add(self._exit)
+            return self._sharing
+
+    def _stop(self) -> None:
+        self._resign()
 
     def _resign(self) -> None:
         """Tells the holder to stop, but keeps renewing until it has."""
@@ -75,7 +93,7 @@ class Lease(Resource):
         sent = now()
         self.id = (await self._transport.json(post(Kind.WRITE, "/v1/leases", {"ttl": duration(self.ttl)})))["lease"]
         self._at_exit.add(self._exit)
-        if now() - sent > self.ttl / _RENEWALS_PER_TTL:
+        if now() - sent > self.ttl / RENEWALS_PER_TTL:
             # After a slow grant, a valid lease could count as lost before its first renewal.
             sent = now()
             await self._renew(self._transport.settings.timeout)
@@ -88,7 +106,7 @@ class Lease(Resource):
         await self._transport.send(call)
 
     async def _keep_alive(self, sent: float) -> None:
-        due = sent + self.ttl / _RENEWALS_PER_TTL
+        due = sent + self.ttl / RENEWALS_PER_TTL
         while self._is_renewed():
             if now() < due:
                 await self._closed.wait_for(min(due - now(), 1))
@@ -111,7 +129,7 @@ class Lease(Resource):
                 self._failure = None
                 self._report_renewal()
 
-            due = sent + self.ttl / _RENEWALS_PER_TTL
+            due = sent + self.ttl / RENEWALS_PER_TTL
             await self._after_renewal(due - now())
 
     def _renewal_failed(self, error: Exception) -> None:
@@ -133,11 +151,15 @@ class Lease(Resource):
 
     async def _after_renewal(self, seconds: float) -> None:
         """Does further checks within the time until the next renewal."""
+        if self._sharing:
+            await self._sharing.reconcile(seconds / 2)
 
     async def _release(self) -> None:
         self._lost.set()
+        for user in self._sharing.users.copy() if self._sharing else ():
+            await user.aclose()
         if self.id and not self._is_inherited():
-            await self._revoke(self._transport, min(self._transport.settings.timeout, max(self._valid_until - now(), 1)))
+            await self._revoke(self._transport, max(self._time_left(), 1))
             self._at_exit.discard(self._exit)
 
     def _exit(self, deadline: float) -> None:
@@ -147,70 +169,10 @@ class Lease(Resource):
             run(self._revoke(self._transport.blocking(), deadline - now()))
 
     async def _revoke(self, transport: Transport, timeout: float) -> None:
-        call = Call(Kind.READ, "DELETE", f"/v1/leases/{self.id}", timeout=timeout, lane=Lane.UPKEEP, is_cleanup=True)
         try:
-            await transport.send(call)
+            await transport.clean_up("DELETE", f"/v1/leases/{self.id}", timeout)
         except LeaseLost:
             pass
         except BalsaError as error:
             if not self._retries.is_failing:
                 log.warning("lease %d was not revoked, and will expire instead: %s", self.id, error)
-
-
-class _RegistrationLease(Lease):
-    def _report_renewal(self) -> None:
-        """Reports nothing, because a renewal does not prove that the key exists."""
-
-
-class Registration(Resource):
-    """A key that exists until this is closed or the process dies. If it is deleted or expires, it is written again."""
-
-    def __init__(self, transport: Transport, key: str, ttl: float, write: Callable[..., Awaitable[object]]) -> None:
-        super().__init__(transport)
-        self._write = write
-        self._lease = Lease(transport, ttl)
-        self._retries = Retries(f"the key {key!r} cannot be kept registered", f"the key {key!r} is registered again")
-
-    @property
-    def is_registered(self) -> bool:
-        return not self._lease.is_lost
-
-    async def _start(self) -> Registration:
-        await self._register()
-        self._cancel = self._transport.runtime.spawn(self._keep_registered())
-        return self
-
-    async def _register(self) -> None:
-        lease = _RegistrationLease(self._transport, self._lease.ttl, ends_at_exit=True, retries=self._retries)
-        try:
-            await lease._grant()
-            await self._write(lease=lease)
-        except BaseException:
-            await lease.aclose()
-            raise
-        self._lease._at_exit.discard(self._lease._exit)
-        self._lease = lease
-        if self._closed.is_set():
-            await lease.aclose()
-
-    async def _keep_registered(self) -> None:
-        while True:
-            is_lost = await self._lease.await_lost(self._lease.ttl / _RENEWALS_PER_TTL)
-            if not (self._is_open_here() and self._lease._is_open_here()):
-                return
-
-            try:
-                await (self._register() if is_lost else self._write(lease=self._lease, if_revision=0))
-            except Conflict:
-                pass  # the key still exists
-            except LeaseLost:
-                continue
-            except Exception as error:
-                if not self._closed.is_set():
-                    self._retries.failed(error)
-                await self._closed.wait_for(self._retries.pause)
-                continue
-            self._retries.succeeded()
-
-    async def _release(self) -> None:
-        await self._lease.aclose()

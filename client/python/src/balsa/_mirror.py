@@ -5,12 +5,13 @@ from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from typing import Any
 
 from ._cache import CacheFile
+from ._changes import Changes
 from ._errors import BalsaError, Unavailable
 from ._process import is_preloading
 from ._replica import Replica
 from ._resource import Resource
 from ._settings import FilePath
-from ._snapshot import Snapshot
+from ._snapshot import Snapshot, copied
 from ._transport import Transport
 from ._waiting import now, run
 
@@ -41,7 +42,7 @@ class _Pin:
 
 class Mirror(Resource, Mapping[str, Any]):
     """The values under a prefix, by their keys without it. It survives compaction and restores, and keeps its last state during
-    an outage. To read several keys at one revision, take a `snapshot`.
+    an outage, or if an unrelated cluster replaces its own. To read several keys at one revision, take a `snapshot`.
     """
 
     def __init__(self, transport: Transport, prefix: str, cache_file: FilePath | None) -> None:
@@ -76,6 +77,10 @@ class Mirror(Resource, Mapping[str, Any]):
         self._thread.pin = None
         return self._current().state
 
+    def changes(self, timeout: float | None = None) -> Changes:
+        """Iterates over the keys that change. With `timeout`, yields an empty set after that many seconds without a change."""
+        return Changes(self, timeout)
+
     async def await_change(self, seen: Snapshot | None = None, timeout: float | None = None) -> Snapshot:
         """Waits for another state than `seen`, by default the current one. After `timeout` seconds, returns the unchanged one."""
         if self._preloaded_at is not None:
@@ -96,6 +101,9 @@ class Mirror(Resource, Mapping[str, Any]):
     def __getitem__(self, key: str) -> Any:
         pin = getattr(self._thread, "pin", None)
         return (pin.snapshot if pin and pin.take(key) else self.snapshot())[key]
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._current().state
 
     def __iter__(self) -> Iterator[str]:
         snapshot = self.snapshot()
@@ -118,7 +126,7 @@ class Mirror(Resource, Mapping[str, Any]):
         replica = self._replica
         state = self._cache.read(self._transport.settings.expected_cluster) if self._cache else None
         if state is None and fallback is not None:
-            state = Snapshot(fallback, 0)
+            state = Snapshot(copied(dict(fallback)), 0)
         if state is None:
             await replica.load()
         else:
@@ -131,7 +139,13 @@ class Mirror(Resource, Mapping[str, Any]):
         if replica.error and not isinstance(replica.error, Unavailable):
             raise replica.error
         if self._cache:
+            # If the cluster is down, the client must not go on with an empty replacement.
+            self._transport.lineage.start_with(self._cache.lineage.clusters)
             await replica.runtime.offload(replica.save)
+
+    def _stop(self) -> None:
+        super()._stop()
+        self._announce()
 
     async def _release(self) -> None:
         replica = self._replica

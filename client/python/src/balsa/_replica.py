@@ -74,6 +74,8 @@ class Replica:
         started = now()
         items = await read_range(self._transport, {"prefix": self._prefix}, None, Lane.UPKEEP, self._advance)
         cluster = items._cluster
+        if self._cache and cluster:
+            await self._cache.follow(cluster, self._transport.identity)
         self._stream = Stream(self._transport, {"prefix": self._prefix}, items.revision, cluster)
         self._cluster, self._target = cluster, None
         self.state = self._live = Snapshot({item.key[len(self._prefix) :]: item.value for item in items}, items.revision)

@@ -17,6 +17,9 @@ log = logging.getLogger("balsa")
 class Resource:
     """Use `with` and `close` for a resource of a blocking client, and `async with` and `aclose` for one of an asyncio client."""
 
+    #: A client releases the resources with lower numbers first.
+    _release_order = 0
+
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._process = process_id()
@@ -48,6 +51,10 @@ class Resource:
 
     def _is_open_here(self) -> bool:
         return not (self._is_inherited() or self._closed.is_set())
+
+    def _stop(self) -> None:
+        """Tells the background work and the resource's users to stop, without waiting for them."""
+        self._closed.set()
 
     async def _release(self) -> None:
         """Frees what the resource holds, after its background work was told to stop."""
@@ -119,8 +126,12 @@ class Owner:
         raise NotApplied("the client is closed")
 
     async def _close_resources(self) -> None:
-        while resources := list(self._resources.values()):
-            for resource in reversed(resources):
+        """Stops all resources before it waits for any, so that their times to stop do not add up."""
+        while resources := list(self._resources.values())[::-1]:
+            resources.sort(key=lambda resource: resource._release_order)
+            for resource in resources:
+                resource._stop()
+            for resource in resources:
                 await resource.aclose()
 
 

@@ -18,6 +18,7 @@ FilePath = str | os.PathLike[str]
 _TIMEOUT_SECONDS = 10
 _POD_SECRETS = Path("/var/run/secrets/balsa")
 _TOKEN_REREAD_SECONDS = 10
+_INHERITED = {"balsa-fences": "BALSA_FENCES", "balsa-leased-keys": "BALSA_LEASED_KEYS"}
 
 
 class Token:
@@ -57,6 +58,8 @@ class Settings:
     update_timeout: float
     # The endpoints that must show the expected cluster's ID before they get the token.
     unproven: set[str] = field(default_factory=set)
+    # The headers that name the locks and keys of a parent command such as `balsa lock`.
+    inherited: dict[str, str] = field(default_factory=dict)
     # The CA certificates as they were last read. A forked worker may have given up the right to read the file.
     _certificates: str | None = field(default=None, repr=False)
 
@@ -107,7 +110,8 @@ def resolve(
         token_file = saved["token_file"] if not unproven or expected == saved.get("cluster") else None
     token_file = token_file or _pod_secret("token")
     ca = ca or _variable("BALSA_CA") or saved.get("ca") or _pod_secret("ca.crt")
-    return Settings(urls, Token(token, token_file), ca, expected, timeout, update_timeout, unproven)
+    inherited = {header: value for header, name in _INHERITED.items() if (value := _variable(name))}
+    return Settings(urls, Token(token, token_file), ca, expected, timeout, update_timeout, unproven, inherited)
 
 
 def protects_tokens(endpoint: str) -> bool:

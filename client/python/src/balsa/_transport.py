@@ -16,7 +16,7 @@ import threading
 import weakref
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Protocol
 
 import httpx
 
@@ -24,6 +24,7 @@ from . import _errors
 from ._connections import Connection
 from ._errors import BalsaError, ClusterChanged, Conflict, Denied, NotApplied, OutcomeUnknown, SettingsError, Unavailable
 from ._json import decode, encode
+from ._lineage import Identity, Lineage, check_one_cluster, identity_of
 from ._process import process_id
 from ._runtime import Lane, Runtime, TaskRuntime, ThreadRuntime
 from ._session import Session
@@ -35,6 +36,8 @@ _BACKOFF_MAX_SECONDS = 0.5
 _QUEUE_SHARE = 0.9
 # The cluster remembers an idempotency key for ten minutes.
 _KEY_MEMORY_SECONDS = 540
+# The longest time by which a hung node delays the first call, which compares the endpoints.
+_COMPARISON_SECONDS = 0.5
 # A node confirms a watch every five seconds.
 SILENCE_MAX_SECONDS = 15
 
@@ -66,10 +69,25 @@ class Call:
     is_in_doubt: bool = False
     # The connection of a successful stream, which the caller must close.
     connection: Connection | None = None
+    # The connection of the current attempt.
+    in_flight: Connection | None = None
+
+    def interrupt(self) -> None:
+        """Makes the current attempt fail. Any thread may do this."""
+        if connection := self.in_flight:
+            connection.interrupt()
 
 
 def post(kind: Kind, path: str, data: Any) -> Call:
     return Call(kind, "POST", path, body=encode(data), headers={"content-type": "application/json"})
+
+
+class KeyOwner(Protocol):
+    """A registration or an election. The client's writes of its key keep its lease."""
+
+    def _lease_id(self) -> int: ...
+
+    def _remember(self, value: Any, content_type: str | None) -> None: ...
 
 
 class Local:
@@ -81,6 +99,7 @@ class Local:
         self.runtimes: dict[asyncio.AbstractEventLoop | None, Runtime] = {}
         self.session: Session | None = None
         self.opening = Queue(1)
+        self.comparing = Queue(1)
         # An unfinished write makes the cluster keep all later responses of its session, so each wait borrows a whole session.
         self.idle_sessions: list[Session] = []
         # The updates of each contended key.
@@ -103,7 +122,13 @@ class Transport:
         self._closed = Event(blocks)
         self._gets_token = {endpoint: protects_tokens(endpoint) for endpoint in settings.endpoints}
         self._preferred = random.randrange(len(settings.endpoints))
-        self._cluster: str | None = None
+        #: The clusters that this client has followed, unless a setting names its cluster.
+        self.lineage = Lineage()
+        self._must_compare = len(settings.endpoints) > 1 and not settings.expected_cluster
+        #: The registrations and elections of this client, by their keys.
+        self.key_owners: dict[str, KeyOwner] = {}
+        self._is_closing = False
+        self._cleanup_deadline = math.inf
         # A child keeps its parent's entry, so that no finalizer acts on it.
         self._locals = {process_id(): Local(settings)}
 
@@ -122,6 +147,13 @@ class Transport:
         view.blocks = True
         return view
 
+    def disown(self, key: str, owner: KeyOwner) -> None:
+        if self.key_owners.get(key) is owner:
+            self.key_owners.pop(key, None)
+
+    def begin_to_close(self) -> None:
+        self._is_closing = True
+
     async def close(self) -> None:
         self._closed.set()
         await self.local.runtime(None).close()
@@ -136,6 +168,26 @@ class Transport:
     async def json(self, call: Call) -> Any:
         return decode((await self.send(call)).content)
 
+    async def clean_up(
+        self, method: str, path: str, timeout: float, query: dict[str, int] | None = None, headers: dict[str, str] | None = None
+    ) -> Any:
+        """Makes an idempotent call that frees something. While the client closes, an outage delays all of them by one timeout."""
+        started = now()
+        timeout = min(timeout, self.settings.timeout, self._cleanup_deadline - started)
+        if timeout <= 0:
+            raise Unavailable("the cluster has not responded in time")
+        call = Call(Kind.READ, method, path, query, headers=headers or {}, timeout=timeout, lane=Lane.UPKEEP, is_cleanup=True)
+        try:
+            return await self.json(call)
+        except Unavailable:
+            if self._is_closing:
+                self._cleanup_deadline = min(self._cleanup_deadline, started + self.settings.timeout)
+            raise
+
+    async def identity(self) -> Identity | None:
+        """Returns the identity of the client's cluster, or `None` if the node that responds has no leader."""
+        return identity_of((await self.send(Call(Kind.READ, "GET", "/livez", lane=Lane.UPKEEP))).headers)
+
     async def send(self, call: Call) -> httpx.Response:
         """Returns the successful response to a call. A write is applied at most once."""
         for name, value in (call.query or {}).items():
@@ -148,6 +200,8 @@ class Transport:
                 raise Unavailable("the call was not sent, because this client's earlier calls did not finish within the timeout")
             if self._is_closed_for(call):
                 raise NotApplied("the client is closed")
+            if self._must_compare:
+                await self._compare_endpoints(call, (deadline - now()) / 3)
             if call.kind in (Kind.READ, Kind.STREAM):
                 return await self._retry(call, deadline, None)
             while True:
@@ -162,6 +216,33 @@ class Transport:
 
     def _is_closed_for(self, call: Call) -> bool:
         return self._closed.is_set() and not call.is_cleanup
+
+    async def _compare_endpoints(self, call: Call, limit: float) -> None:
+        """Raises if the endpoints belong to several clusters. Otherwise, the client would use whichever it tries first."""
+        queue, turn = self.local.comparing, self.event()
+        try:
+            await queue.enter(turn, limit)
+            if self._must_compare and not self.lineage.current:
+                found = await self._survey(call, min(limit / len(self.settings.endpoints), _COMPARISON_SECONDS))
+                check_one_cluster(found)
+                for endpoint, identity in found.items():
+                    self.lineage.start_with([identity.cluster])
+                    self._preferred = self.settings.endpoints.index(endpoint)
+            self._must_compare = False
+        finally:
+            queue.leave(turn)
+
+    async def _survey(self, call: Call, limit: float) -> dict[str, Identity]:
+        """Returns the identities of the endpoints that respond within `limit`, with the preferred one last."""
+        endpoints, after = self.settings.endpoints, self._preferred + 1
+        found = {}
+        for endpoint in endpoints[after:] + endpoints[:after]:
+            request = httpx.Request("GET", f"{endpoint}/livez", extensions={"timeout": httpx.Timeout(limit).as_dict()})
+            with contextlib.suppress(httpx.RequestError, ssl.SSLError):
+                response = await self._exchange(request, Call(Kind.READ, "GET", "/livez", lane=call.lane))
+                if response.is_success and (identity := identity_of(response.headers)):
+                    found[endpoint] = identity
+        return found
 
     async def _write(self, call: Call, deadline: float) -> httpx.Response | None:
         """Returns `None` if the session has expired and the write can be sent in a new one."""
@@ -246,14 +327,28 @@ class Transport:
     async def _attempt(self, endpoint: str, call: Call, token: str | None, limit: float) -> httpx.Response:
         """Sends a call once. Raises `Unavailable` if another attempt can help."""
         if not (expected := self.settings.expected_cluster):
-            return await self._request(endpoint, call, token, limit, {})
+            return await self._attempt_in_lineage(endpoint, call, token, limit)
         if endpoint in self.settings.unproven:
             await self._request(endpoint, Call(Kind.READ, "GET", "/livez", lane=call.lane), None, limit, {})
             self.settings.unproven.discard(endpoint)
         return await self._request(endpoint, call, token, limit, {"expected_cluster": expected})
 
+    async def _attempt_in_lineage(self, endpoint: str, call: Call, token: str | None, limit: float) -> httpx.Response:
+        """Sends a call to the cluster that the client follows, and looks for that cluster if the endpoint has another one."""
+        if not (cluster := self.lineage.current):
+            return await self._request(endpoint, call, token, limit, {})
+        try:
+            return await self._request(endpoint, call, token, limit, {"expected_cluster": cluster})
+        except ClusterChanged:
+            pass
+        if self.lineage.current == cluster:
+            self.lineage.choose(await self._survey(call, limit / len(self.settings.endpoints)))
+        raise Unavailable(f"{endpoint} does not belong to cluster {cluster}")
+
     async def _request(self, endpoint: str, call: Call, token: str | None, limit: float, more: dict[str, str]) -> httpx.Response:
         headers, query = dict(call.headers), {**(call.query or {}), **more}
+        if call.method != "GET":
+            headers |= self.settings.inherited
         if token and self._gets_token[endpoint]:
             headers["authorization"] = f"Bearer {token}"
         if limit >= 1.2 and call.kind is not Kind.WAIT:
@@ -275,7 +370,6 @@ class Transport:
         mismatch = self._mismatch(endpoint, call, response)
         if response.is_success and "balsa-revision" in response.headers and not mismatch:
             timeouts["read"] = SILENCE_MAX_SECONDS  # applies to the body of a stream
-            self._note_cluster(response.headers.get("balsa-cluster"))
             return response
         if call.connection:
             call.connection.close()
@@ -285,12 +379,14 @@ class Transport:
 
     async def _exchange(self, request: httpx.Request, call: Call) -> httpx.Response:
         runtime = self.runtime
-        connection = runtime.take(call.lane)
+        connection = call.in_flight = runtime.take(call.lane)
         try:
             response = await connection.send(request, call.kind is Kind.STREAM)
         except BaseException:
             connection.close()
             raise
+        finally:
+            call.in_flight = None
         if call.kind is Kind.STREAM:
             call.connection = connection
         else:
@@ -318,18 +414,24 @@ class Transport:
         return Unavailable(f"cannot connect to {endpoint}: {str(error) or type(error).__name__}{hint}")
 
     def _mismatch(self, endpoint: str, call: Call, response: httpx.Response) -> BalsaError | None:
-        """Returns the error for a response from another cluster than is expected."""
+        """Returns the error for a response from another cluster than the client's. The first response chooses that cluster."""
         found, expected = response.headers.get("balsa-cluster"), self.settings.expected_cluster
-        if expected in (None, found) or "balsa-revision" not in response.headers:
+        has_leader = "balsa-leader" in response.headers
+        if "balsa-revision" not in response.headers:
+            return None
+
+        if expected is None:
+            if found and has_leader:
+                self.lineage.start_with([found])
+            # Only a request that was sent before the first response has named no cluster, and can be served by another one.
+            if not found or not self.lineage.current or found in self.lineage.clusters or response.status_code == 421:
+                return None
+            call.is_in_doubt |= not response.is_client_error
+            return self.lineage.unrelated(endpoint, found)
+
+        if found == expected:
             return None
         call.is_in_doubt |= not response.is_client_error
         # A node without a leader may be a former member, while other endpoints are right.
-        kind = ClusterChanged if "balsa-leader" in response.headers else Unavailable
+        kind = ClusterChanged if has_leader else Unavailable
         return kind(f"{endpoint} belongs to cluster {found}, not {expected}; after a restore, run `balsa context accept`")
-
-    def _note_cluster(self, cluster: str | None) -> None:
-        """Drops the sessions of a replaced cluster, whose numbers may now belong to other clients."""
-        if cluster != self._cluster:
-            if self._cluster is not None:
-                self.local.session, self.local.idle_sessions = None, []
-            self._cluster = cluster

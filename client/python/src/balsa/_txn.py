@@ -1,12 +1,14 @@
 """Transactions: conditions and operations on several keys, at one revision."""
 
 import base64
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from ._items import parse_item, raw_value
 from ._leases import Lease
 from ._locks import Lock
+from ._transport import KeyOwner
 
 
 class Txn:
@@ -62,6 +64,22 @@ class Txn:
     def delete(self, key: str) -> Txn:
         """Deletes a key. The result is whether it existed."""
         return self._add(self._branch, {"delete": {"key": key}})
+
+    def _with_leases(self, owners: Mapping[str, KeyOwner]) -> dict[str, list[dict[str, Any]]]:
+        """Returns the request, in which each put of a registered or elected key has a lease."""
+
+        def leased(operation: dict[str, Any]) -> dict[str, Any]:
+            owner = owners.get(operation["put"]["key"]) if "put" in operation else None
+            return {"put": {"lease": owner._lease_id(), **operation["put"]}} if owner else operation
+
+        return {part: list(map(leased, entries)) for part, entries in self._body.items()}
+
+    def _report(self, succeeded: bool, owners: Mapping[str, KeyOwner]) -> None:
+        """Tells the owners of keys the values that the transaction has put."""
+        for operation in self._body["then" if succeeded else "else"]:
+            if (put := operation.get("put")) and (owner := owners.get(put["key"])):
+                value = put["value"] if "value" in put else base64.b64decode(put["value_base64"])
+                owner._remember(value, put.get("content_type"))
 
     def _add(self, part: str, entry: dict[str, Any]) -> Txn:
         self._body[part].append(entry)

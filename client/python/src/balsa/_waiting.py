@@ -64,15 +64,26 @@ class Event:
     def __init__(self, blocks: bool) -> None:
         self._blocks = blocks
         self._is_set = False
-        self._waiters: set[_ThreadWaiter | _TaskWaiter] = set()
+        self._waiters: set[_ThreadWaiter | _TaskWaiter | Event] = set()
 
     def set(self) -> None:
         self._is_set = True
         for waiter in self._waiters.copy():
             waiter.wake()
 
+    wake = set
+
     def is_set(self) -> bool:
         return self._is_set
+
+    def link(self, other: Event) -> None:
+        """Sets another event with this one, until `unlink`."""
+        self._waiters.add(other)
+        if self._is_set:
+            other.set()
+
+    def unlink(self, other: Event) -> None:
+        self._waiters.discard(other)
 
     async def wait_for(self, timeout: float | None) -> bool:
         """Waits until the event is set, and returns whether it is."""

@@ -137,8 +137,12 @@ class Watch(Resource):
             if self._stream.revision is not None or self._closed.is_set():
                 return self
 
-    async def _release(self) -> None:
+    def _stop(self) -> None:
+        super()._stop()
         self._stream.stop()
+
+    async def _release(self) -> None:
+        self._stop()
         if not self._is_reading:
             self._stream.disconnect()
 
