@@ -1,19 +1,26 @@
-/** The file from which a mirror starts while the cluster is down. Its problems are warnings, and never stop the mirror. */
+/** The file from which a mirror starts while the cluster is down. Problems with the file system never stop the mirror. */
 
 import { randomUUID } from 'node:crypto';
 import { existsSync } from 'node:fs';
-import { mkdir, open, readFile, realpath, rename, rm, stat } from 'node:fs/promises';
+import { copyFile, link, mkdir, open, readFile, realpath, rename, rm, stat } from 'node:fs/promises';
 import { dirname, resolve } from 'node:path';
 import { setImmediate } from 'node:timers/promises';
 import { types } from 'node:util';
-import { messageOf } from './errors.js';
-import { type Snapshot, snapshotOf } from './snapshot.js';
+import { ClusterChanged, Unavailable, messageOf } from './errors.js';
+import { type Identity, Lineage } from './lineage.js';
 
 /** The number of values that are encoded in one turn of the event loop. */
 const ENCODE_BATCH = 200;
 
+/** The values of a mirror at one revision. */
+export interface Saved<T = unknown> {
+  values: Map<string, T>;
+  revision: number;
+}
+
 interface State {
   cluster: string | null;
+  earlier_clusters?: string[];
   revision: number;
   values: Record<string, unknown>;
   bytes: Record<string, string>;
@@ -21,6 +28,10 @@ interface State {
 
 /** Two lines of JSON: a header that names the format and the prefix, and the state. */
 export class CacheFile {
+  /** The clusters whose keys the file has had. */
+  lineage = new Lineage();
+  /** The cluster whose keys are in the file. */
+  #savedCluster: string | null = null;
   readonly #path: string;
   readonly #header: string;
   #isFailing = false;
@@ -30,27 +41,48 @@ export class CacheFile {
     this.#header = `${JSON.stringify(['balsa-mirror', 1, prefix])}\n`;
   }
 
-  async read(expectedCluster: string | undefined): Promise<Snapshot | undefined> {
+  async read<T>(expectedCluster: string | undefined): Promise<Saved<T> | undefined> {
     if (!existsSync(this.#path)) return undefined;
     try {
-      const { cluster, revision, values, bytes } = JSON.parse(await this.#readState()) as State;
+      const { cluster, earlier_clusters = [], revision, values, bytes } = JSON.parse(await this.#readState()) as State;
+      [this.#savedCluster, this.lineage] = [cluster, new Lineage(cluster ? [...earlier_clusters, cluster] : [])];
       if ((expectedCluster ?? cluster) !== cluster) throw new Error(`it is from cluster ${cluster}`);
       const all = new Map(Object.entries(values));
       for (const [key, text] of Object.entries(bytes)) all.set(key, new Uint8Array(Buffer.from(text, 'base64')));
-      return snapshotOf(all, revision);
+      return { values: all as Map<string, T>, revision };
     } catch (error) {
       process.emitWarning(`cannot use the cache file ${this.#path}: ${messageOf(error)}`, 'BalsaWarning');
       return undefined;
     }
   }
 
+  /** Throws unless the file may get the keys of this cluster. */
+  async follow(cluster: string, identify: () => Promise<Identity | undefined>): Promise<void> {
+    if ((this.lineage.current ?? cluster) !== cluster) {
+      const identity = await identify();
+      if (identity?.cluster !== cluster) throw new Unavailable(`cluster ${cluster} has no leader`);
+      if (!this.lineage.admits(identity)) {
+        throw new ClusterChanged(
+          `the cache is from cluster ${this.lineage.current}, which the running cluster ${cluster} does not continue; ` +
+            `restore a backup, or to use the new cluster, delete ${this.#path} and restart this program`,
+          'wrong_cluster',
+        );
+      }
+    }
+    this.lineage.follow(cluster);
+  }
+
   /** Replaces the file atomically, and returns whether that has worked. Only its owner can read it. */
-  async write(snapshot: Snapshot, cluster: string | null): Promise<boolean> {
+  async write(saved: Saved, cluster: string | null): Promise<boolean> {
     const path = await realpath(this.#path).catch(() => this.#path);
     const temporary = `${path}.${randomUUID()}`;
+    const earlier = this.lineage.clusters.filter(own => own !== cluster);
     try {
-      const text = this.#header + (await encodeState(snapshot, cluster));
-      if (existsSync(path)) await this.#readState();
+      const text = this.#header + (await encodeState(saved, { cluster, earlier_clusters: earlier }));
+      if (existsSync(path)) {
+        await this.#readState();
+        if ((this.#savedCluster ?? cluster) !== cluster) await keepCopy(path, `${path}.${this.#savedCluster}`);
+      }
       await mkdir(dirname(path), { recursive: true });
       const file = await open(temporary, 'wx', 0o600);
       try {
@@ -60,7 +92,7 @@ export class CacheFile {
         await file.close();
       }
       await rename(temporary, path);
-      this.#isFailing = false;
+      [this.#savedCluster, this.#isFailing] = [cluster, false];
     } catch (error) {
       if (!this.#isFailing) process.emitWarning(`cannot write the cache file ${path}: ${messageOf(error)}`, 'BalsaWarning');
       await rm(temporary).catch(() => {}); // it may not have been created
@@ -78,14 +110,24 @@ export class CacheFile {
   }
 }
 
+/** Keeps a file under another name, because a restored cluster can be older. Another process may have done that. */
+async function keepCopy(path: string, copy: string): Promise<void> {
+  try {
+    await link(path, copy);
+  } catch {
+    if (!existsSync(copy)) await copyFile(path, copy); // some file systems have no hard links
+  }
+}
+
 /** Encodes a `State`, and lets other work run meanwhile. */
-async function encodeState(snapshot: Snapshot, cluster: string | null): Promise<string> {
+async function encodeState(saved: Saved, clusters: Pick<State, 'cluster' | 'earlier_clusters'>): Promise<string> {
   const values: string[] = [];
   const bytes: string[] = [];
-  for (const [key, value] of snapshot) {
+  for (const [key, value] of saved.values) {
     if (types.isUint8Array(value)) bytes.push(`${JSON.stringify(key)}:"${Buffer.from(value).toString('base64')}"`);
     else values.push(`${JSON.stringify(key)}:${JSON.stringify(value)}`);
     if ((values.length + bytes.length) % ENCODE_BATCH === 0) await setImmediate();
   }
-  return `{"cluster":${JSON.stringify(cluster)},"revision":${snapshot.revision},"values":{${values.join()}},"bytes":{${bytes.join()}}}`;
+  const head = JSON.stringify({ ...clusters, revision: saved.revision }).slice(0, -1);
+  return `${head},"values":{${values.join()}},"bytes":{${bytes.join()}}}`;
 }

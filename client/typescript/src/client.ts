@@ -14,12 +14,13 @@ import {
   rawValue,
 } from './items.js';
 import { Candidate } from './leader.js';
-import { Lease, Registration, leaseId } from './leases.js';
-import { type Holder, Lock } from './locks.js';
+import { Lease, leaseId } from './leases.js';
+import { type Holder, Lock, SharedLock } from './locks.js';
 import { Mirror, type MirrorOptions } from './mirror.js';
 import { checkOptions, isSet } from './options.js';
 import { Queues } from './queue.js';
 import { type Keys, type Range, asRange, countKeys, readKeys, readRange } from './ranges.js';
+import { Registration } from './registration.js';
 import type { Resource } from './resource.js';
 import type { Retries } from './retries.js';
 import { type ConnectOptions, Settings } from './settings.js';
@@ -107,7 +108,12 @@ export interface LeaseOptions extends CallOptions {
   ttlMs?: number;
 }
 
-export interface LockOptions extends CallOptions {
+export interface HoldOptions extends LeaseOptions {
+  /** A lease of this client to share, instead of a new one with `ttlMs`. What shares a lease is lost with it. */
+  lease?: Lease | undefined;
+}
+
+export interface LockOptions extends HoldOptions {
   /** The time after which the lock is released if this process dies. An outage of this length ends a wait with `LeaseLost`. */
   ttlMs?: number;
   /** Throws `LockBusy` after this time. By default, there is no limit. */
@@ -142,6 +148,12 @@ export class Client implements AsyncDisposable {
   /** Releases the client's locks and leases, and closes its mirrors, watches and connections. */
   async close(): Promise<void> {
     this.#isClosing = true;
+
+    // The work of a leader may still need a shared lease.
+    const isShared = (resource: Resource): resource is Lease => resource instanceof Lease && resource.isShared;
+    const shared = [...this.#resources].filter(isShared);
+    shared.forEach(lease => lease.resign());
+    await Promise.all([...this.#resources].filter(resource => !isShared(resource)).map(resource => resource.close()));
     await Promise.all([...this.#resources].map(resource => resource.close()));
     this.#transport.close();
   }
@@ -187,14 +199,24 @@ export class Client implements AsyncDisposable {
     return countKeys(this.#transport, rangeRequest('count', keys, options, COUNT_OPTIONS));
   }
 
-  /** Sets a key, and returns the revision. A `Uint8Array` is stored as it is, and anything else as JSON. */
+  /**
+   * Sets a key, and returns the revision. A `Uint8Array` is stored as it is, and anything else as JSON. A key that this client has
+   * registered or is elected for keeps its lease.
+   */
   async put(key: string, value: unknown, options: PutOptions = {}): Promise<number> {
     checkOptions('put', 'strict', options, ['ifRevision', 'fence', 'signal', 'ttlMs', 'lease', 'contentType']);
     const { ttlMs, lease, fence, contentType } = options;
     if (ttlMs !== undefined && (lease || fence))
       throw new TypeError('ttlMs cannot be combined with lease or fence; use a lease instead');
-    if (isSet(fence) || contentType === '')
-      return (await this.#conditional(new Txn().put(key, value, { contentType, lease }), key, options)).revision;
+    const owner = ttlMs === undefined ? this.#transport.keyOwners.get(key) : undefined;
+    if (isSet(fence) || owner || contentType === '') {
+      const conditions = {
+        ifRevision: options.ifRevision,
+        signal: options.signal,
+        fence: !isSet(fence) && owner instanceof Lock ? owner : fence,
+      };
+      return (await this.#conditional(new Txn().put(key, value, { contentType, lease }), key, conditions)).revision;
+    }
     return this.#put(key, value, options, { ttl: ttlMs === undefined ? undefined : duration(ttlMs), lease: leaseId(lease) });
   }
 
@@ -302,8 +324,16 @@ export class Client implements AsyncDisposable {
   async txn(txn: Txn, options: FenceOptions = {}): Promise<TxnResult> {
     checkOptions('txn', 'write', options, ['fence', 'signal']);
     const { fence, signal } = options;
-    const call = post(txn.writes === false ? 'read' : 'write', '/v1/txn', isSet(fence) ? txn.fenced(fence) : txn, signal);
+    const owners = this.#transport.keyOwners;
+    const request = isSet(fence) ? txn.fenced(fence) : txn;
+    const call = post(
+      txn.writes === false ? 'read' : 'write',
+      '/v1/txn',
+      owners.size ? request.withLeases(owners) : request,
+      signal,
+    );
     const result = parseResult(await this.#transport.json<WireTxnResult>(call));
+    if (owners.size) request.report(result.succeeded, owners);
     if (fence && !result.succeeded && !(await this.txn(new Txn().ifLock(fence), { signal })).succeeded) throw fence.markLost();
     return result;
   }
@@ -324,24 +354,29 @@ export class Client implements AsyncDisposable {
     return this.#open(new Mirror<T>(this.#transport, prefix, options), options.signal);
   }
 
-  /** Grants a lease, and renews it in the background. */
+  /** Grants a lease, and renews it in the background. Keys, registrations, locks and elections can share it. */
   async lease(options: LeaseOptions = {}): Promise<Lease> {
     checkOptions('lease', 'hold', options, ['ttlMs', 'signal']);
     return this.#open(new Lease(this.#transport, options.ttlMs ?? TTL_MS), options.signal);
   }
 
-  /** Sets a key that is deleted when the registration is closed, or at most `ttlMs` after this process dies. */
-  async register(key: string, value: unknown, options: LeaseOptions = {}): Promise<Registration> {
-    checkOptions('register', 'write', options, ['ttlMs', 'signal']);
-    const { ttlMs = TTL_MS, signal } = options;
-    const write = (lease: Lease, ifRevision?: number) => this.put(key, value, { lease, ifRevision, signal: lease.signal });
-    return this.#open(new Registration(this.#transport, key, ttlMs, write), signal);
+  /**
+   * Sets a key that is deleted when the registration is closed, or at most `ttlMs` after this process dies. Throws `Conflict` if the
+   * key exists without a lease.
+   */
+  async register(key: string, value: unknown, options: HoldOptions = {}): Promise<Registration> {
+    checkOptions('register', 'write', options, ['ttlMs', 'lease', 'signal']);
+    const registration = new Registration(this.#transport, key, value, this.#expiry(options), {
+      read: signal => this.item(key, { signal }),
+      write: (current, conditions, lease) => this.#put(key, current, conditions, { lease: lease.id }),
+    });
+    return this.#open(registration, options.signal);
   }
 
   /** Acquires a lock, in order of arrival. `signal` cancels only the wait, because the caller may still be using the lock. */
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
-    checkOptions('lock', 'hold', options, ['ttlMs', 'waitMs', 'signal']);
-    return this.#open(new Lock(this.#transport, name, options.ttlMs ?? TTL_MS, options.waitMs), options.signal);
+    checkOptions('lock', 'hold', options, ['ttlMs', 'lease', 'waitMs', 'signal']);
+    return this.#open(this.#newLock(name, options), options.signal);
   }
 
   /** Returns the holder of a lock or the leader of an election, or `undefined` if there is none. */
@@ -352,30 +387,50 @@ export class Client implements AsyncDisposable {
     return holder ? { token: holder.token, owner: holder.owner } : undefined;
   }
 
-  /** Waits to become the leader, like `lock`. While this candidate leads, the key `name` has its value. */
+  /**
+   * Waits to become the leader, like `lock`. While this candidate leads, the key `name` has its value. Throws `Conflict` if that key
+   * exists without a lease.
+   */
   async elect(name: string, value: unknown, options: LockOptions = {}): Promise<Lock> {
-    checkOptions('elect', 'write', options, ['ttlMs', 'waitMs', 'signal']);
+    checkOptions('elect', 'write', options, ['ttlMs', 'lease', 'waitMs', 'signal']);
     return this.#open(this.#election(name, value, options), options.signal);
   }
 
   /**
    * Runs `work` whenever this candidate leads, and campaigns again after each loss or outage. `work` must stop when `lock.signal`
    * is aborted. Returns the result of a `work` that ends while it still leads, or `undefined` after `signal` or `close()`.
+   * Throws `LeaseLost` once a given `lease` is lost.
    */
   async lead<T>(
     name: string,
     value: unknown,
     work: (lock: Lock) => T | Promise<T>,
-    options: LeaseOptions = {},
+    options: HoldOptions = {},
   ): Promise<T | undefined> {
-    checkOptions('lead', 'strict', options, ['ttlMs', 'signal']);
+    checkOptions('lead', 'strict', options, ['ttlMs', 'lease', 'signal']);
     const candidate = new Candidate(name, retries => this.#election(name, value, options, retries));
     this.#own(candidate, options.signal);
     return candidate.run(work);
   }
 
-  #election(name: string, value: unknown, { ttlMs = TTL_MS, waitMs }: LockOptions, retries?: Retries): Lock {
-    return new Lock(this.#transport, name, ttlMs, waitMs, { key: name, value: checkValue(value) }, retries);
+  #election(name: string, value: unknown, options: LockOptions, retries?: Retries): Lock {
+    return this.#newLock(name, options, { key: name, value: checkValue(value) }, retries);
+  }
+
+  #newLock(name: string, options: LockOptions, shown?: object, retries?: Retries): Lock {
+    const expiry = this.#expiry(options);
+    if (expiry instanceof Lease) return new SharedLock(expiry, name, options.waitMs, shown);
+    return new Lock(this.#transport, name, expiry, options.waitMs, shown, retries);
+  }
+
+  /** Returns the lease to share, or else the time to live of a new one. */
+  #expiry({ ttlMs, lease }: HoldOptions): number | Lease {
+    if (!isSet(lease)) return ttlMs ?? TTL_MS;
+    if (ttlMs !== undefined) throw new TypeError('ttlMs cannot be combined with lease, which has its own');
+    if (!(lease instanceof Lease) || lease instanceof Lock || lease.transport !== this.#transport)
+      throw new TypeError("`lease` must be the awaited result of this client's `lease`");
+    lease.signal.throwIfAborted();
+    return lease;
   }
 
   /** Ties a resource to this client and to a signal. Returns a function that unties it from the signal. */
@@ -428,15 +483,16 @@ export class Client implements AsyncDisposable {
     const value = await change(old?.value);
     const contentType = old?.contentType;
     const options = { fence, signal, contentType, ifRevision: old?.revision ?? 0 };
+    const isOwned = this.#transport.keyOwners.has(key);
     checkExact(value);
     try {
-      if (isSet(fence) || contentType === '') {
+      if (isSet(fence) || isOwned || contentType === '') {
         const lease = reply && old?.lease && (exactLease(reply.text) ?? old.lease);
         await this.#conditional(new Txn().put(key, value, { contentType, lease }), key, options);
       } else await this.#put(key, value, options, { lease: old?.lease && 'keep' });
       return value;
     } catch (error) {
-      if (error instanceof LeaseLost)
+      if (error instanceof LeaseLost && !isOwned)
         throw new NotApplied(`a transaction cannot keep the TTL of "${key}"; attach the key to a lease of this client`);
       if (error instanceof Conflict) return undefined;
       throw error;

@@ -49,7 +49,7 @@ export class Compacted extends NotApplied {
   override name = 'Compacted';
 }
 
-/** The endpoints now belong to another cluster, as after a restore. */
+/** The endpoints lead to another cluster than the client's, or a watch or a range cannot continue after a restore. */
 export class ClusterChanged extends NotApplied {
   override name = 'ClusterChanged';
 }
@@ -75,6 +75,7 @@ const BY_CODE = new Map<string | undefined, typeof NotApplied>([
   ['lock_busy', LockBusy],
   ['lock_lost', LockLost],
   ['precondition_failed', Conflict],
+  ['wrong_cluster', ClusterChanged],
   ['request_timeout', Unavailable],
   ['incomplete_body', Unavailable],
   ['storage_full', NotApplied],

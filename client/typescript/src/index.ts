@@ -8,6 +8,7 @@ export type {
   CallOptions,
   CountOptions,
   FenceOptions,
+  HoldOptions,
   IncrementOptions,
   KeysOptions,
   LeaseOptions,
@@ -33,10 +34,11 @@ export {
   Unavailable,
 } from './errors.js';
 export type { Item } from './items.js';
-export type { Lease, Registration } from './leases.js';
+export type { Lease } from './leases.js';
 export type { Holder, Lock } from './locks.js';
-export type { Mirror, MirrorOptions } from './mirror.js';
+export type { ChangesOptions, Mirror, MirrorOptions } from './mirror.js';
 export type { Keys, Range } from './ranges.js';
+export type { Registration } from './registration.js';
 export type { Snapshot } from './snapshot.js';
 export type { ConnectOptions } from './settings.js';
 export { Txn } from './txn.js';

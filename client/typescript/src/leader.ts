@@ -6,7 +6,7 @@ import { Resource } from './resource.js';
 import { Retries } from './retries.js';
 import { sleep } from './time.js';
 
-/** Closing it ends the loop. The lock is released only after the work has stopped. */
+/** Closing it ends the loop, and so does an error of `newLock`. The lock is released only after the work has stopped. */
 export class Candidate extends Resource {
   readonly #ended = new AbortController();
   /** Only a renewal counts as a success. Work that fails at once would otherwise be reported after every campaign. */

@@ -1,24 +1,25 @@
 /**
- * Leases that renew themselves, and keys that exist for as long as their process does.
+ * Leases that renew themselves.
  *
  * A lease counts as valid from when its last confirmed renewal was sent, so it ends here before it does in the cluster. Once it has
  * ended, it stays lost.
  */
 
 import { once } from 'node:events';
-import { Conflict, Denied, LeaseLost, type NotApplied, messageOf } from './errors.js';
+import { Denied, LeaseLost, type NotApplied, messageOf } from './errors.js';
 import { checkExact, duration } from './items.js';
 import { Resource } from './resource.js';
 import { Retries } from './retries.js';
+import { Sharing } from './sharing.js';
 import { Moment, sharedController, sleep } from './time.js';
 import { type Transport, post } from './transport.js';
 
-const RENEWALS_PER_TTL = 3;
+export const RENEWALS_PER_TTL = 3;
 /** The part of the time to live that is relied on. The rest allows for late timers and for clocks that drift. */
 const TRUSTED_SHARE = 0.9;
 const RETRY_PAUSE_MS = 100;
 
-/** A lease that is renewed until it is closed. Closing it deletes its keys. */
+/** A lease that is renewed until it is closed. That deletes its keys, and closes the locks and registrations that share it. */
 export class Lease extends Resource {
   id = 0;
   readonly #lost = sharedController();
@@ -31,9 +32,11 @@ export class Lease extends Resource {
   #failure: unknown;
   /** A helper that owns this lease passes its own, so that both report a failure only once. */
   readonly #retries: Retries;
+  #sharing: Sharing | undefined;
+  readonly #users = new Set<Resource>();
 
   /** @internal */
-  protected readonly transport: Transport;
+  readonly transport: Transport;
 
   /** @internal */
   constructor(
@@ -48,7 +51,7 @@ export class Lease extends Resource {
 
   /** Aborted as soon as it may have expired, or is closed. */
   get signal(): AbortSignal {
-    if (this.id && this.#leftMs <= 0) this.markLost();
+    if (this.id && this.leftMs <= 0) this.markLost();
     return this.#lost.signal;
   }
 
@@ -60,6 +63,22 @@ export class Lease extends Resource {
   /** Resolves when it `isLost`. */
   async lost(): Promise<void> {
     if (!this.isLost) await once(this.signal, 'abort');
+  }
+
+  /** @internal Returns the lease's locks and registrations. */
+  share(): Sharing {
+    return (this.#sharing ??= new Sharing(this.transport, this.id));
+  }
+
+  /** @internal Closes a lock or a registration when this lease is closed. */
+  adopt(user: Resource): void {
+    this.#users.add(user);
+    user.closing.addEventListener('abort', () => this.#users.delete(user));
+  }
+
+  /** @internal */
+  get isShared(): boolean {
+    return this.#sharing !== undefined;
   }
 
   /** @internal */
@@ -93,7 +112,7 @@ export class Lease extends Resource {
   }
 
   /** @internal Returns the error for a loss, with the reason why the last renewal has failed. */
-  protected withCause(kind: typeof NotApplied, loss: string, code: string): Error {
+  withCause(kind: typeof NotApplied, loss: string, code: string): Error {
     return new kind(this.#failure ? `${loss}: ${messageOf(this.#failure)}` : loss, code, this.#failure);
   }
 
@@ -103,28 +122,23 @@ export class Lease extends Resource {
   }
 
   /** Does further checks within the time until the next renewal. */
-  protected afterRenewal?(ms: number): Promise<void>;
+  protected async afterRenewal(ms: number): Promise<void> {
+    await this.#sharing?.reconcile(ms / 2);
+  }
 
   protected async release(): Promise<void> {
     this.markLost();
-    const timeoutMs = Math.min(this.transport.settings.timeoutMs, Math.max(this.#leftMs, 1_000));
+    for (const user of this.#users) await user.close();
     try {
-      if (this.id)
-        await this.transport.send({
-          kind: 'read',
-          method: 'DELETE',
-          path: `/v1/leases/${this.id}`,
-          timeoutMs,
-          lane: 'upkeep',
-          isCleanup: true,
-        });
+      if (this.id) await this.transport.cleanUp('DELETE', `/v1/leases/${this.id}`, Math.max(this.leftMs, 1_000));
     } catch (error) {
       if (!(error instanceof LeaseLost) && !this.#retries.isFailing)
         process.emitWarning(`lease ${this.id} was not revoked, and will expire instead: ${String(error)}`);
     }
   }
 
-  get #leftMs(): number {
+  /** @internal The time for which the lease is certainly valid. */
+  get leftMs(): number {
     return this.ttlMs * TRUSTED_SHARE - this.#renewed.elapsedMs;
   }
 
@@ -145,25 +159,25 @@ export class Lease extends Resource {
   async #keepAlive(): Promise<void> {
     const untilDue = () => this.ttlMs / RENEWALS_PER_TTL - this.#renewed.elapsedMs;
     const { signal } = this.#ended;
-    while (!signal.aborted && this.#leftMs > 0) {
+    while (!signal.aborted && this.leftMs > 0) {
       await sleep(untilDue(), signal);
 
       let sent: Moment;
       try {
-        sent = await this.#renew(this.id, this.#leftMs);
+        sent = await this.#renew(this.id, this.leftMs);
       } catch (error) {
         this.#renewalFailed(error);
         await sleep(this.#retryPauseMs, signal);
         continue;
       }
-      if (this.#leftMs <= 0) return;
+      if (this.leftMs <= 0) return;
 
       this.#renewed = sent;
       this.#failure = undefined;
       this.reportRenewal();
 
       // A failed check is repeated after the next renewal.
-      await this.afterRenewal?.(untilDue()).catch(() => undefined);
+      await this.afterRenewal(untilDue()).catch(() => undefined);
     }
   }
 
@@ -178,12 +192,12 @@ export class Lease extends Resource {
   /** Backs off after a denial, but leaves time to save the lease if access returns. */
   get #retryPauseMs(): number {
     if (!(this.#failure instanceof Denied)) return RETRY_PAUSE_MS;
-    return Math.max(Math.min(this.#retries.pauseMs, this.#leftMs / 2), RETRY_PAUSE_MS);
+    return Math.max(Math.min(this.#retries.pauseMs, this.leftMs / 2), RETRY_PAUSE_MS);
   }
 
   async #expire(): Promise<void> {
     // Timers stop during a suspend, so one long wait could end too late.
-    while (!this.isLost) await sleep(Math.min(this.#leftMs, 1_000), this.signal);
+    while (!this.isLost) await sleep(Math.min(this.leftMs, 1_000), this.signal);
   }
 }
 
@@ -194,82 +208,4 @@ export function leaseId(lease: Lease | number | undefined): number | undefined {
   if (typeof id !== 'number') throw new TypeError('a lease must be the awaited result of `lease`, or its ID');
   checkExact(id);
   return id;
-}
-
-class RegistrationLease extends Lease {
-  protected override reportRenewal(): void {
-    // A renewal does not prove that the key exists.
-  }
-}
-
-/** A key that exists until this is closed or the process dies. If it is deleted or expires, it is written again. */
-export class Registration extends Resource {
-  readonly #transport: Transport;
-  readonly #retries: Retries;
-  #lease: Lease | undefined;
-  #isWritten = false;
-
-  /** @internal */
-  constructor(
-    transport: Transport,
-    key: string,
-    private readonly ttlMs: number,
-    private readonly write: (lease: Lease, ifRevision?: number) => Promise<unknown>,
-  ) {
-    super();
-    this.#transport = transport;
-    this.#retries = new Retries(`the key "${key}" cannot be kept registered`, `the key "${key}" is registered again`);
-  }
-
-  get isRegistered(): boolean {
-    return this.#isWritten && this.#lease?.isLost === false;
-  }
-
-  /** @internal */
-  async start(): Promise<void> {
-    await this.#register();
-    void this.#keepRegistered();
-  }
-
-  protected async release(): Promise<void> {
-    await this.#lease?.close();
-  }
-
-  async #register(): Promise<void> {
-    const lease = new RegistrationLease(this.#transport, this.ttlMs, this.#retries);
-    [this.#lease, this.#isWritten] = [lease, false];
-    try {
-      await lease.start();
-      await this.write(lease);
-      this.#isWritten = true;
-    } catch (error) {
-      await lease.close();
-      throw error;
-    }
-  }
-
-  async #keepRegistered(): Promise<void> {
-    while (this.#lease && !this.closing.aborted) {
-      const lease = this.#lease;
-      await sleep(lease.ttlMs / RENEWALS_PER_TTL, lease.signal);
-      if (this.closing.aborted) return;
-
-      try {
-        await (lease.isLost ? this.#register() : this.#rewriteIfDeleted(lease));
-        this.#retries.succeeded();
-      } catch (error) {
-        if (this.closing.aborted) return;
-        if (!(error instanceof LeaseLost)) this.#retries.failed(error);
-        await sleep(this.#retries.pauseMs, this.closing);
-      }
-    }
-  }
-
-  async #rewriteIfDeleted(lease: Lease): Promise<void> {
-    try {
-      await this.write(lease, 0);
-    } catch (error) {
-      if (!(error instanceof Conflict)) throw error;
-    }
-  }
 }

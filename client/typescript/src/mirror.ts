@@ -1,13 +1,16 @@
 /** Mirrors: local copies of the keys with a prefix, which stay current in the background. */
 
 import { EventEmitter, once } from 'node:events';
-import { CacheFile } from './cache.js';
+import { types } from 'node:util';
+import { CacheFile, type Saved } from './cache.js';
+import { Unseen } from './changes.js';
 import { BalsaError, ClusterChanged, Compacted, Unavailable } from './errors.js';
+import { checkOptions } from './options.js';
 import { readRange } from './ranges.js';
 import { Resource } from './resource.js';
 import { Retries } from './retries.js';
-import { type Snapshot, snapshotOf } from './snapshot.js';
-import { Moment, sleep } from './time.js';
+import { type Snapshot, copyOf, forReader, snapshotOf } from './snapshot.js';
+import { Moment, TIMER_MAX_MS, sleep } from './time.js';
 import type { Call, Transport } from './transport.js';
 import { Stream } from './watch.js';
 
@@ -22,21 +25,33 @@ export interface MirrorOptions<T = unknown> {
   cacheFile?: string | undefined;
 }
 
+export interface ChangesOptions {
+  /** Yields an empty set after this time without a change. */
+  timeoutMs?: number | undefined;
+  /** Ends the iteration. */
+  signal?: AbortSignal | undefined;
+}
+
 /**
  * The values under a prefix, by their keys without it. It survives compaction and restores, and keeps its last state during an
- * outage. Reads without an `await` between them see one revision. `for await` yields the current snapshot, and then each newer one.
+ * outage, or if an unrelated cluster replaces its own. Values are frozen. Reads without an `await` between them see one revision.
+ *
+ * `for await` yields the current snapshot, and then each newer one. For a large mirror, `changes` is cheaper.
  */
 export class Mirror<T = unknown> extends Resource implements Iterable<[string, T]>, AsyncIterable<Snapshot<T>> {
   /** The reason why the mirror cannot follow the cluster at present. */
   error: Error | undefined;
   readonly #transport: Transport;
   readonly #events = new EventEmitter().setMaxListeners(0);
-  readonly #fallback: Snapshot<T> | undefined;
+  readonly #fallback: Saved<T> | undefined;
   readonly #cache: CacheFile | undefined;
   readonly #retries: Retries;
   /** Changed in place, and never given to a caller. */
   #values = new Map<string, T>();
   #revision = 0;
+  /** Counts the changes of the values. */
+  #version = 0;
+  readonly #readers = new Set<Unseen>();
   /** The copy of the current values, once one was requested. */
   #snapshot: Snapshot<T> | undefined;
   #cluster: string | null = null;
@@ -60,7 +75,7 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
     if (fallback) {
       const entries = Symbol.iterator in fallback ? [...fallback] : Object.entries(fallback);
       const defined = entries.filter(([, value]) => value !== undefined);
-      this.#fallback = snapshotOf(defined, 0);
+      this.#fallback = { values: new Map(defined.map(([key, value]) => [key, copyOf(value)])), revision: 0 };
     }
     this.#cache = cacheFile === undefined ? undefined : new CacheFile(cacheFile, prefix);
   }
@@ -80,16 +95,27 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
   }
 
   get(key: string): T | undefined {
-    return this.#values.get(key);
+    return forReader(this.#values.get(key));
   }
 
   has(key: string): boolean {
     return this.#values.has(key);
   }
 
-  /** Returns the current values as a `Map` that never changes. They are copied at most once per revision. */
+  /** Returns the current values as a `Map` that never changes. Unless some are bytes, they are copied once per revision at most. */
   snapshot(): Snapshot<T> {
-    return (this.#snapshot ??= snapshotOf(this.#values, this.#revision));
+    if (this.#snapshot) return this.#snapshot;
+    const snapshot = snapshotOf(this.#values, this.#revision);
+
+    // Bytes cannot be frozen, so each reader needs its own.
+    for (const value of snapshot.values()) if (types.isUint8Array(value)) return snapshot;
+    return (this.#snapshot = snapshot);
+  }
+
+  /** Yields all keys, and then those that were set or deleted since the previous set. Ends when the mirror is closed. */
+  changes(options: ChangesOptions = {}): AsyncGenerator<Set<string>, void> {
+    checkOptions('changes', 'read', options, ['timeoutMs', 'signal']);
+    return this.#changes(options);
   }
 
   [Symbol.iterator](): Iterator<[string, T]> {
@@ -98,24 +124,29 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
 
   async *[Symbol.asyncIterator](): AsyncGenerator<Snapshot<T>, void> {
     for (let seen; !this.closing.aborted;) {
-      if (seen && seen === this.#snapshot) await once(this.#events, 'change');
-      else yield (seen = this.snapshot());
+      if (seen === this.#version) await once(this.#events, 'change');
+      else {
+        seen = this.#version;
+        yield this.snapshot();
+      }
     }
   }
 
   /** @internal */
   async start(): Promise<void> {
-    const cached = (await this.#cache?.read(this.#transport.settings.expectedCluster)) as Snapshot<T> | undefined;
+    const cached = await this.#cache?.read<T>(this.#transport.settings.expectedCluster);
     const atHand = cached ?? this.#fallback;
     if (atHand) {
-      this.#values = new Map(atHand);
-      this.#revision = atHand.revision;
+      [this.#values, this.#revision] = [atHand.values, atHand.revision];
       await this.#startPatiently();
     } else {
       await this.#load();
       void this.#follow();
     }
     if (!this.#cache) return;
+
+    // If the cluster is down, the client must not go on with an empty replacement.
+    this.#transport.lineage.startWith(this.#cache.lineage.clusters);
     await this.#save();
     void this.#keepSaved();
   }
@@ -125,6 +156,36 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
     this.#dropStream();
     this.#events.emit('change');
     return this.#save();
+  }
+
+  async *#changes({ timeoutMs = Infinity, signal }: ChangesOptions): AsyncGenerator<Set<string>, void> {
+    const unseen = new Unseen();
+    const isOver = () => this.closing.aborted || signal?.aborted;
+    this.#readers.add(unseen);
+    try {
+      for (let keys = new Set(this.#values.keys()); !isOver(); keys = unseen.take()) {
+        yield keys;
+        const end = performance.now() + timeoutMs;
+        while (unseen.isEmpty && !isOver() && performance.now() < end) await this.#nextEvent(end - performance.now(), signal);
+      }
+    } finally {
+      this.#readers.delete(unseen);
+    }
+  }
+
+  /** Waits until the mirror changes or closes, the time has passed, or the signal is aborted. */
+  #nextEvent(timeoutMs: number, signal: AbortSignal | undefined): Promise<void> {
+    return new Promise(resolve => {
+      const done = () => {
+        clearTimeout(timer);
+        this.#events.off('change', done);
+        signal?.removeEventListener('abort', done);
+        resolve();
+      };
+      const timer = timeoutMs < Infinity ? setTimeout(done, Math.min(timeoutMs, TIMER_MAX_MS)) : undefined;
+      this.#events.on('change', done);
+      signal?.addEventListener('abort', done);
+    });
   }
 
   /** Waits until the first read has ended, or has made no progress for a while. */
@@ -155,10 +216,14 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
       Infinity,
       onPage,
     );
+    if (cluster) await this.#cache?.follow(cluster, () => this.#transport.identity(this.closing));
     this.closing.throwIfAborted();
+
     [this.#cluster, this.#confirmed, this.#target, this.error] = [cluster, started, undefined, undefined];
     this.#stream = new Stream(this.#transport, query, this.closing, revision, cluster);
-    this.#values = new Map(items.map(item => [item.key.slice(this.prefix.length), item.value]));
+    const values = new Map(items.map(item => [item.key.slice(this.prefix.length), item.value]));
+    for (const unseen of this.#readers) unseen.addAll(this.#values, values);
+    this.#values = values;
     this.#publish(revision);
     this.#retries.succeeded();
   }
@@ -191,6 +256,7 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
 
     for (const { key, item } of changes) {
       const name = key.slice(this.prefix.length);
+      for (const unseen of this.#readers) unseen.add(name, this.#values.has(name), item !== undefined);
       if (item) this.#values.set(name, item.value);
       else this.#values.delete(name);
     }
@@ -231,6 +297,7 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
   /** Announces that the values have changed. */
   #publish(revision: number): void {
     this.#revision = revision;
+    this.#version++;
     this.#snapshot = undefined;
     this.#isSaved = false;
     this.#events.emit('change');
@@ -239,8 +306,9 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
   #save(): Promise<void> {
     return (this.#saving = this.#saving.then(async () => {
       if (!this.#cache || this.#isSaved) return;
-      const snapshot = this.snapshot();
-      if (await this.#cache.write(snapshot, this.#cluster)) this.#isSaved = snapshot === this.#snapshot;
+      const version = this.#version;
+      const saved = { values: new Map(this.#values), revision: this.#revision };
+      if (await this.#cache.write(saved, this.#cluster)) this.#isSaved = version === this.#version;
     }));
   }
 

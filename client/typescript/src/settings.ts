@@ -7,6 +7,7 @@ import { SettingsError } from './errors.js';
 
 const POD_SECRETS = '/var/run/secrets/balsa';
 const TOKEN_REREAD_MS = 10_000;
+const INHERITED = { 'balsa-fences': 'BALSA_FENCES', 'balsa-leased-keys': 'BALSA_LEASED_KEYS' };
 
 /** Each setting defaults to its `BALSA_` variable, then to the context of the command line tool, and then to a Pod's secrets. */
 export interface ConnectOptions {
@@ -32,6 +33,8 @@ export class Settings {
   readonly expectedCluster: string | undefined;
   /** The endpoints that must show the expected cluster's ID before they get the token. */
   readonly unproven = new Set<string>();
+  /** The headers that name the locks and keys of a parent command such as `balsa lock`. */
+  readonly inherited: Record<string, string> = {};
   readonly timeoutMs: number;
   /** How long `update` retries after conflicts. Only a timeout that the caller has set limits that. */
   readonly updateTimeoutMs: number;
@@ -68,6 +71,10 @@ export class Settings {
     this.#token = checkedToken(file ? readText(file, 'the token file') : token);
     if (file && !this.#token) throw new SettingsError('the token file is empty');
     this.#ca = options.ca || (variable('BALSA_CA') ?? saved.ca ?? podSecret('ca.crt'));
+    for (const [header, variableName] of Object.entries(INHERITED)) {
+      const value = variable(variableName);
+      if (value) this.inherited[header] = value;
+    }
   }
 
   /** Reads the CA certificates. Without any, Node's own are used. */

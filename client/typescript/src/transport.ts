@@ -7,6 +7,7 @@
 
 import { randomUUID } from 'node:crypto';
 import type { IncomingMessage } from 'node:http';
+import { finished } from 'node:stream/promises';
 import { Connections, type Lane, NotConnected } from './connections.js';
 import {
   BalsaError,
@@ -21,10 +22,11 @@ import {
   messageOf,
 } from './errors.js';
 import { encode } from './items.js';
+import { type Identity, Lineage, checkOneCluster, identityOf } from './lineage.js';
 import { Queue, Queues } from './queue.js';
 import { Session } from './session.js';
 import { type Settings, protectsTokens } from './settings.js';
-import { linked, sleep, unlessAborted } from './time.js';
+import { linked, sharedController, sleep, unlessAborted } from './time.js';
 
 const BACKOFF_MAX_MS = 500;
 /** The part of its timeout that a call may spend in the queue. A write that is sent at the last moment has an unknown outcome. */
@@ -33,6 +35,8 @@ const QUEUE_SHARE = 0.9;
 const KEY_MEMORY_MS = 540_000;
 /** The assumed minimum upload rate, which extends the time of an attempt. */
 const UPLOAD_BYTES_PER_MS = 512;
+/** After the first endpoint has responded to a survey, the others get as long again, plus this time. */
+const STRAGGLER_WAIT_MS = 500;
 
 export interface Call {
   /** A `read` is safe to repeat, the caller consumes the body of a `stream`, and the node holds a `wait` until it gets a lock. */
@@ -62,6 +66,12 @@ export interface Reply {
   response: IncomingMessage;
 }
 
+/** A registration or an election. The client's writes of its key keep its lease. */
+export interface KeyOwner {
+  readonly leaseId: number;
+  remember?(value: unknown, contentType: string | undefined): void;
+}
+
 interface Problem {
   code?: string;
   detail?: string;
@@ -82,6 +92,10 @@ const laneOf = ({ lane, kind }: Call): Lane => lane ?? (kind === 'stream' || kin
 export class Transport {
   /** The callers that wait for each lock. One that waits in the cluster costs a socket and renewals, so most wait here. */
   readonly waiters = new Queues(32);
+  /** The clusters that this client has followed, unless a setting names its cluster. */
+  readonly lineage = new Lineage();
+  /** The registrations and elections of this client, by their keys. */
+  readonly keyOwners = new Map<string, KeyOwner>();
   readonly #connections: Connections;
   readonly #queues = {
     ordinary: new Queue(64),
@@ -92,7 +106,8 @@ export class Transport {
   };
   #isClosed = false;
   #preferred: number;
-  #cluster: string | null = null;
+  #mustCompare: boolean;
+  #surveying: Promise<Map<string, Identity>> | undefined;
   #session: Session | undefined;
   #opening: Promise<Session | undefined> | undefined;
   /** An unfinished write makes the cluster keep all later responses of its session, so each wait borrows a whole session. */
@@ -101,6 +116,7 @@ export class Transport {
   constructor(readonly settings: Settings) {
     this.#connections = new Connections(settings);
     this.#preferred = Math.floor(Math.random() * settings.endpoints.length);
+    this.#mustCompare = settings.endpoints.length > 1 && !settings.expectedCluster;
   }
 
   close(): void {
@@ -110,6 +126,23 @@ export class Transport {
 
   async json<T>(call: Call): Promise<T> {
     return (await this.send(call)).data as T;
+  }
+
+  /** Makes an idempotent call that frees something, even if the client is closed. */
+  cleanUp<T>(method: string, path: string, timeoutMs: number, more: Pick<Call, 'query' | 'headers'> = {}): Promise<T> {
+    timeoutMs = Math.min(timeoutMs, this.settings.timeoutMs);
+    return this.json({ kind: 'read', method, path, timeoutMs, lane: 'upkeep', isCleanup: true, ...more });
+  }
+
+  disown(key: string, owner: KeyOwner): void {
+    if (this.keyOwners.get(key) === owner) this.keyOwners.delete(key);
+  }
+
+  /** Returns the identity of the client's cluster, or `undefined` if the node that responds has no leader. */
+  async identity(signal: AbortSignal): Promise<Identity | undefined> {
+    return identityOf(
+      (await this.send({ kind: 'read', method: 'GET', path: '/livez', lane: 'upkeep', signal })).response.headers,
+    );
   }
 
   /** Returns the successful response to a call. A write is applied at most once. */
@@ -129,6 +162,7 @@ export class Transport {
   }
 
   async #send(call: Call, deadline: number): Promise<Reply> {
+    if (this.#mustCompare && !this.lineage.current) await this.#compareEndpoints(call, (deadline - performance.now()) / 3);
     if (call.kind === 'read' || call.kind === 'stream') return this.#retry(call, deadline);
     try {
       for (;;) {
@@ -140,6 +174,44 @@ export class Transport {
       const code = error instanceof BalsaError ? error.code : undefined;
       throw new OutcomeUnknown(`unknown whether the write was applied: ${messageOf(error)}`, code, error);
     }
+  }
+
+  /** Throws if the endpoints belong to several clusters. Otherwise, the client would use whichever it tries first. */
+  async #compareEndpoints(call: Call, limit: number): Promise<void> {
+    const found = await this.#survey(call, limit);
+    checkOneCluster(found);
+    this.#mustCompare = false;
+    for (const { cluster } of found.values()) this.lineage.startWith([cluster]);
+
+    const { endpoints } = this.settings;
+    if (found.size && !found.has(endpoints[this.#preferred]!)) this.#preferred = endpoints.findIndex(one => found.has(one));
+  }
+
+  /** Returns the identities of the endpoints that respond in time. Concurrent calls share one survey. */
+  #survey(call: Call, limit: number): Promise<Map<string, Identity>> {
+    call.signal?.throwIfAborted();
+    if (this.#isClosed && !call.isCleanup) throw new NotApplied('the client is closed');
+    this.#surveying ??= this.#identifyAll(laneOf(call), limit).finally(() => (this.#surveying = undefined));
+    return unlessAborted(this.#surveying, call.signal);
+  }
+
+  async #identifyAll(lane: Lane, limit: number): Promise<Map<string, Identity>> {
+    const found = new Map<string, Identity>();
+    const started = performance.now();
+    const controller = sharedController();
+    const timers = [setTimeout(() => controller.abort(), limit)];
+
+    const identify = async (endpoint: string) => {
+      const request = { method: 'GET', headers: {}, body: undefined, signal: controller.signal };
+      const response = await this.#connections.send(lane, `${endpoint}/livez`, request);
+      await finished(response.resume());
+      timers.push(setTimeout(() => controller.abort(), performance.now() - started + STRAGGLER_WAIT_MS));
+      const identity = response.statusCode === 200 && identityOf(response.headers);
+      if (identity) found.set(endpoint, identity);
+    };
+    await Promise.allSettled(this.settings.endpoints.map(identify));
+    timers.forEach(clearTimeout);
+    return found;
   }
 
   /** Returns `undefined` if the session has expired and the write can be sent in a new one. */
@@ -232,13 +304,31 @@ export class Transport {
     limit: number,
   ): Promise<Reply> {
     const { expectedCluster, unproven } = this.settings;
-    if (!expectedCluster) return this.#request(endpoint, call, headers, token, limit);
+    if (!expectedCluster) return this.#attemptInLineage(endpoint, call, headers, token, limit);
     if (unproven.has(endpoint)) {
       const { signal, lane } = call;
       await this.#request(endpoint, { kind: 'read', method: 'GET', path: '/livez', signal, lane }, {}, undefined, limit);
       unproven.delete(endpoint);
     }
     return this.#request(endpoint, call, headers, token, limit, expectedCluster);
+  }
+
+  /** Sends a call to the cluster that the client follows, and looks for that cluster if the endpoint has another one. */
+  async #attemptInLineage(
+    endpoint: string,
+    call: Call,
+    headers: Record<string, string>,
+    token: string | undefined,
+    limit: number,
+  ): Promise<Reply> {
+    const cluster = this.lineage.current;
+    try {
+      return await this.#request(endpoint, call, headers, token, limit, cluster);
+    } catch (error) {
+      if (!cluster || !(error instanceof ClusterChanged)) throw error;
+    }
+    if (this.lineage.current === cluster) this.lineage.choose(await this.#survey(call, limit));
+    throw new Unavailable(`${endpoint} does not belong to cluster ${cluster}`);
   }
 
   async #request(
@@ -249,6 +339,7 @@ export class Transport {
     limit: number,
     expectedCluster?: string,
   ): Promise<Reply> {
+    if (call.method !== 'GET') Object.assign(headers, this.settings.inherited);
     if (token && protectsTokens(endpoint)) headers.authorization = `Bearer ${token}`;
     // The node's own timeout comes first, so that its response states the outcome.
     if (limit >= 1_200 && call.kind !== 'wait') headers['balsa-timeout-ms'] = String(Math.round(limit - 200));
@@ -293,26 +384,35 @@ export class Transport {
     if (!isSuccess || data === undefined)
       throw failure(endpoint, call, response.statusCode!, data as Problem | undefined, !!token && !headers.authorization);
     const cluster = (response.headers['balsa-cluster'] as string | undefined) ?? null;
-    this.#noteCluster(cluster);
     return { cluster, data, text, response };
   }
 
-  /** Throws if a response comes from another cluster than is expected. */
+  /** Throws if a response comes from another cluster than the client's. */
   #checkCluster(endpoint: string, call: Call, response: IncomingMessage): void {
-    const found = (response.headers['balsa-cluster'] as string | undefined) ?? null,
-      expected = this.settings.expectedCluster;
-    if (!expected || found === expected || !('balsa-revision' in response.headers)) return;
+    const mismatch = 'balsa-revision' in response.headers && this.#mismatch(endpoint, response);
+    if (!mismatch) return;
     if (!response.complete) response.destroy();
     call.isInDoubt ||= response.statusCode! < 400 || response.statusCode! >= 500;
-    // A node without a leader may be a former member, while other endpoints are right.
-    const kind = 'balsa-leader' in response.headers ? ClusterChanged : Unavailable;
-    throw new kind(`${endpoint} belongs to cluster ${found}, not ${expected}; after a restore, run \`balsa context accept\``);
+    throw mismatch;
   }
 
-  /** Drops the sessions of a replaced cluster, whose numbers may now belong to other clients. */
-  #noteCluster(cluster: string | null): void {
-    if (this.#cluster !== null && cluster !== this.#cluster) [this.#session, this.#idleSessions] = [undefined, []];
-    this.#cluster = cluster;
+  /** Returns the error for a node's response from another cluster. The first response chooses the client's cluster. */
+  #mismatch(endpoint: string, { headers, statusCode }: IncomingMessage): NotApplied | undefined {
+    const found = (headers['balsa-cluster'] as string | undefined) ?? null;
+    const hasLeader = 'balsa-leader' in headers;
+    const expected = this.settings.expectedCluster;
+
+    if (!expected) {
+      if (found && hasLeader) this.lineage.startWith([found]);
+      // Only a request that was sent before the first response has named no cluster, and can be served by another one.
+      const isForeign = found && this.lineage.current && !this.lineage.clusters.includes(found) && statusCode !== 421;
+      return isForeign ? this.lineage.unrelated(endpoint, found) : undefined;
+    }
+
+    if (found === expected) return undefined;
+    // A node without a leader may be a former member, while other endpoints are right.
+    const kind = hasLeader ? ClusterChanged : Unavailable;
+    return new kind(`${endpoint} belongs to cluster ${found}, not ${expected}; after a restore, run \`balsa context accept\``);
   }
 }
 

@@ -4,6 +4,7 @@ import { type Item, type WireItem, checkValue, exactInteger, parseItem, rawValue
 import { type Lease, leaseId } from './leases.js';
 import type { Lock } from './locks.js';
 import { checkOptions } from './options.js';
+import type { KeyOwner } from './transport.js';
 
 /** The outcome of a transaction. A `get` results in an item or `undefined`, a `delete` in whether the key existed. */
 export interface TxnResult {
@@ -17,6 +18,16 @@ export interface WireTxnResult {
   revision: number;
   results: { get?: WireItem | null; delete?: { deleted: boolean } }[];
 }
+
+interface WirePut {
+  key: string;
+  value?: unknown;
+  value_base64?: string;
+  content_type?: string;
+  lease?: unknown;
+}
+
+const putOf = (operation: object): WirePut | undefined => (operation as { put?: WirePut }).put;
 
 /**
  * A transaction. If all conditions hold, the operations before `otherwise()` run, and else those after it.
@@ -97,6 +108,24 @@ export class Txn {
     const copy = new Txn();
     Object.assign(copy.#body, this.#body, { if: [...this.#body.if] });
     return copy.ifLock(lock);
+  }
+
+  /** @internal Returns the request, in which each put of a registered or elected key has a lease. */
+  withLeases(owners: Map<string, KeyOwner>): object {
+    const leased = (operation: object) => {
+      const put = putOf(operation);
+      return put ? { put: { ...put, lease: put.lease ?? owners.get(put.key)?.leaseId } } : operation;
+    };
+    return { if: this.#body.if, then: this.#body.then.map(leased), else: this.#body.else.map(leased) };
+  }
+
+  /** @internal Tells the owners of keys the values that the transaction has put. */
+  report(succeeded: boolean, owners: Map<string, KeyOwner>): void {
+    for (const put of this.#body[succeeded ? 'then' : 'else'].map(putOf)) {
+      if (!put || !owners.has(put.key)) continue;
+      const value = put.value_base64 === undefined ? put.value : Buffer.from(put.value_base64, 'base64');
+      owners.get(put.key)?.remember?.(value, put.content_type);
+    }
   }
 
   toJSON(): object {
