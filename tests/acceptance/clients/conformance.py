@@ -13,7 +13,8 @@ import traceback
 from pathlib import Path
 
 from hosts import real_hosts
-from lab import NODE, Driver, Lab, eventually
+from lab import NODE, Driver, Failed, Lab, eventually
+from pool import a_worker_pool
 
 HERE = Path(__file__).parent
 DRIVERS = {
@@ -263,11 +264,30 @@ async def a_token_file_that_changes(lab, drivers, _):
     await mirrors_show(drivers, {"b": 2, "z": 1})
 
 
-async def a_restore(lab, drivers, _):
+async def a_recreated_cluster(lab, drivers, _):
+    """An empty cluster at the same addresses, with the same key, role and certificates, changes no mirror and gets no write."""
     (lab.work / "backup").write_bytes((await lab.admin("GET", "/v1/backup")).content)
     await write_mirrored(lab, drivers, {"later": 1}, ["b"])
     await each(drivers, lambda driver: driver("put", "later", value=1))
     await mirrors_show(drivers, {"later": 1, "z": 1})
+    token = (lab.work / "app.token").read_text()
+    await lab.recreate()
+
+    async def check(driver):
+        async def has_noticed():
+            return "does not continue" in ((await driver("mirrored"))["error"] or "")
+
+        for call in [{"op": "put", "value": 1}, {"op": "get"}, {"op": "lock", "ttl": 10}]:
+            same(await driver.fails(key="later", **call), ("not_applied", "wrong_cluster"), driver)
+        await eventually(f"the mirror of {driver.name} to report the new cluster", has_noticed)
+        same((await driver("mirrored"))["values"], {"later": 1, "z": 1}, driver)
+
+    await each(drivers, check)
+    same((await lab.admin("GET", "/v1/kv?prefix=app/")).json()["items"], [], drivers[0])
+    (lab.work / "app.token").write_text(token)
+
+
+async def a_restore(lab, drivers, _):
     lab.stop()
     addresses = ["--advertise", f"127.0.0.1:{lab.proxies[0]}", "--peer-advertise", f"127.0.0.1:{lab.peers[0]}"]
     lab.run(NODE, "restore", "backup", "--data", "restored", "--yes", *addresses)
@@ -277,6 +297,32 @@ async def a_restore(lab, drivers, _):
     await each(drivers, lambda driver: driver("put", "later", value=2, if_revision=0))
     await write_mirrored(lab, drivers, {"b": 3})
     await mirrors_show(drivers, {"b": 3, "z": 1})
+
+
+async def endpoints_of_two_clusters(lab, drivers, _):
+    """A client stays with its cluster, and a new one refuses to choose."""
+    lab.start_node(1, "--data", "second", "--initial-peers", f"1=127.0.0.1:{lab.peers[1]}")
+    await lab.wait_until_ready()
+
+    async def check(driver):
+        new = Driver(driver.name, driver.command)
+        await new.start(lab.variables(lab.proxies))
+        try:
+            await new("put", "later", value=3)
+        except Failed as failure:
+            assert failure.outcome == "not_applied" and "different clusters" in str(failure), failure
+        else:
+            raise AssertionError(f"{driver.name} has chosen a cluster")
+        finally:
+            new.process.stdin.close()
+            await new.process.wait()
+        same(await driver("get", "later"), 2, driver)
+
+    await each(drivers, check)
+    with lab.paused(0):
+        for driver, (outcome, _) in zip(drivers, await each(drivers, lambda driver: driver.fails("get", "later", impatient=True)), strict=True):
+            same(outcome, "not_applied", driver)
+    lab.kill(1)
 
 
 async def request_rates(lab, drivers, quick):
@@ -292,7 +338,8 @@ async def request_rates(lab, drivers, quick):
 async def run(quick, names):
     scenarios = [keys_and_transactions, leader_kills_and_lost_responses, a_paused_node, outcomes, an_outage_with_compaction]
     scenarios += [atomic_increments, expiring_counters]
-    scenarios += [a_paused_client, fair_elections_and_forced_locks, a_token_file_that_changes, real_hosts, a_restore, request_rates]
+    scenarios += [a_paused_client, fair_elections_and_forced_locks, a_token_file_that_changes, real_hosts, a_worker_pool]
+    scenarios += [a_recreated_cluster, a_restore, endpoints_of_two_clusters, request_rates]
     drivers, figures = [Driver(name, DRIVERS[name]) for name in names], []
     with tempfile.TemporaryDirectory() as work:
         lab = Lab(work)

@@ -32,6 +32,7 @@ const calls = {
   },
   mirrored: () => ({
     values: Object.fromEntries(config),
+    error: config.error?.message ?? null,
     staleness: config.stalenessMs / 1_000,
     states: states.map(snapshot => [snapshot.revision, Object.fromEntries(snapshot)]),
   }),

@@ -73,7 +73,8 @@ class Driver:
 
     async def mirrored(self, key):
         assert not self.tasks[0].done(), self.tasks[0].exception()
-        return {"values": dict(self.config), "staleness": self.config.staleness, "states": list(self.states.items())}
+        error = self.config.error and str(self.config.error)
+        return {"values": dict(self.config), "staleness": self.config.staleness, "states": list(self.states.items()), "error": error}
 
     async def watch(self, key):
         watch = await call(self.db.watch, key)

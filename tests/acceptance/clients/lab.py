@@ -7,6 +7,7 @@ import itertools
 import json
 import os
 import random
+import shutil
 import signal
 import socket
 import ssl
@@ -54,10 +55,18 @@ class Lab:
         tls = ssl.create_default_context(cafile=self.work / "ca.crt")
         self.http = httpx.AsyncClient(verify=tls, headers={"authorization": f"Bearer {self.token}"}, trust_env=False)
         for slot in range(3):
-            self.start_node(slot)
             await asyncio.start_server(lambda *ends, slot=slot: self.relay(slot, *ends), "127.0.0.1", self.proxies[slot])
+        await self.recreate()
+
+    async def recreate(self):
+        """Starts an empty cluster, in place of any other."""
+        self.stop()
+        for slot in range(3):
+            shutil.rmtree(self.work / f"data-{slot}", ignore_errors=True)
+            self.start_node(slot)
         await self.wait_until_ready()
-        await self.admin("PUT", "/v1/roles/app", json={"allow": [{"prefix": "app/", "can": ["read", "write", "lock"]}], "members": ["app"]})
+        allow = [{"prefix": prefix, "can": ["read", "write", "lock"]} for prefix in ("app/", "pool/")]
+        await self.admin("PUT", "/v1/roles/app", json={"allow": allow, "members": ["app"]})
         await self.rotate_token()
 
     def run(self, *command, **variables):
@@ -151,6 +160,13 @@ class Lab:
         self.kill(slot)
         self.start_node(slot)
         await self.wait_until_ready()
+
+    async def restart_each_node(self):
+        for slot, node in list(self.nodes.items()):
+            node.terminate()
+            await asyncio.to_thread(node.wait)
+            self.start_node(slot)
+            await self.wait_until_ready()
 
     async def rotate_token(self):
         """Revokes the drivers' token, and replaces their file."""

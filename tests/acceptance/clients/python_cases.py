@@ -102,6 +102,90 @@ class Cases(unittest.TestCase):
         self.db.register("service", "new", ttl=2).close()
         eventually(lambda: self.db.get("service") == "old")
 
+    def test_a_registered_or_elected_key_keeps_its_lease(self):
+        writes = [self.db.put, lambda key, value: self.db.update(key, lambda _: value), lambda *put: self.db.txn(balsa.Txn().put(*put))]
+        for hold, write in itertools.product([self.db.register, self.db.elect], writes):
+            with hold("updated", "ready"):
+                write("updated", "draining")
+                self.assertEqual(self.db.get("updated"), "draining")
+            self.assertIsNone(self.db.get("updated"))
+
+        with self.db.register("updated", "ready", ttl=2):
+            self.db.put("updated", "draining")
+            self.db.delete("updated")
+            eventually(lambda: self.db.get("updated") == "draining")
+
+    def test_a_permanent_key_is_not_taken_over(self):
+        self.db.put("permanent", "mine")
+        for hold in (self.db.register, self.db.elect):
+            self.assertRaises(balsa.Conflict, hold, "permanent", "temporary")
+        self.assertEqual(self.db.get("permanent"), "mine")
+
+    def test_locks_and_registrations_share_a_lease(self):
+        with balsa.connect() as db:
+            before, lease = sockets(), db.lease(3)
+            locks = [db.lock(f"shared/{number}", lease=lease) for number in range(32)]
+            registration, leader = db.register("shared/key", 1, lease=lease), db.elect("shared/leader", 1, lease=lease)
+            self.assertLess(len(sockets() - before), 8)
+            self.assertEqual({db.item(key).lease for key in ("shared/key", "shared/leader")}, {lease.id})
+            self.assertRaises(balsa.LockBusy, db.lock, "shared/0", lease=lease, wait=0)
+
+            for resource in (locks[0], registration, leader):
+                resource.close()
+            self.assertEqual((db.holder("shared/0"), db.count("shared/"), locks[1].is_lost), (None, 0, False))
+
+            run(db._client._transport.send(Call(Kind.READ, "DELETE", "/v1/locks/shared/1", {"token": locks[1].token})))
+            self.assertTrue(locks[1].wait_lost(20))
+            self.assertFalse(locks[2].is_lost)
+
+            lease.close()
+            self.assertEqual((locks[2].is_lost, db.holder("shared/2"), db._client._resources), (True, None, {}))
+
+    def test_closing_stops_all_leaders_at_once(self):
+        def work(lock):
+            started.append(lock)
+            lock.wait_lost()
+            stopping.wait(20)  # breaks unless all were told to stop
+
+        db, started, stopping = balsa.connect(), [], threading.Barrier(8)
+        threads = [threading.Thread(target=db.lead, args=(f"many/{number}", 1, work), kwargs={"ttl": 60}) for number in range(8)]
+        list(map(threading.Thread.start, threads))
+        eventually(lambda: len(started) == 8)
+        db.close()
+        list(map(threading.Thread.join, threads))
+        self.assertEqual((stopping.broken, self.db.count("many/")), (False, 0))
+
+    def test_a_reader_cannot_change_a_mirror(self):
+        self.db.put("copied/a", {"list": [1]})
+        with tempfile.TemporaryDirectory() as folder, balsa.connect("https://127.0.0.1:1", timeout=0.3) as down:
+            with self.db.mirror("copied/", cache_file=f"{folder}/cache") as config:
+                for value in (config["a"], config.snapshot()["a"], *config.values(), dict(config)["a"]):
+                    value["list"].append(2)
+                self.db.put("copied/b", 1)
+                eventually(lambda: "b" in config)
+                self.assertEqual(config["a"], {"list": [1]})
+            self.assertEqual(dict(down.mirror("copied/", cache_file=f"{folder}/cache")), {"a": {"list": [1]}, "b": 1})
+
+    def test_a_copy_that_follows_the_changed_keys_equals_the_mirror(self):
+        config, draw, expected, followed = self.db.mirror("changes/"), random.Random(1), {}, {}
+        changes = config.changes(timeout=0)
+        self.assertEqual(next(changes), set())
+        for turn in range(60):
+            touched = {str(draw.randrange(8)) for _ in range(draw.randrange(1, 4))}
+            for key in touched:
+                if draw.random() < 0.3:
+                    self.db.delete(f"changes/{key}")
+                    expected.pop(key, None)
+                else:
+                    self.db.put(f"changes/{key}", [turn])
+                    expected[key] = [turn]
+            eventually(lambda: dict(config) == expected)
+            changed = next(changes)
+            self.assertEqual(changed, {key for key in touched if followed.get(key) != expected.get(key)})
+            followed = dict(config)
+        config.close()
+        self.assertEqual(list(changes), [])
+
     def test_threads_of_forked_workers_share_no_session(self):
         def claim():
             together.wait()
@@ -218,6 +302,9 @@ class Cases(unittest.TestCase):
             async with opening as resource:
                 await use(resource)
 
+        async def share(db, open_with):
+            await hold(open_with(await db.lease(3)))  # the lease stays, and must remove what a cancellation has left
+
         async def close(db):
             await db.lock("cancelled", ttl=600)
             await db.aclose()
@@ -238,6 +325,8 @@ class Cases(unittest.TestCase):
             "lock": lambda db: hold(db.lock("cancelled", ttl=600)),
             "elect": lambda db: hold(db.elect("cancelled", 1, ttl=600)),
             "lead": lambda db: db.lead("cancelled", 1, lambda lock: db.put("c/a", 1, fence=lock), ttl=600),
+            "shared lock": lambda db: share(db, lambda lease: db.elect("cancelled", 1, lease=lease)),
+            "shared registration": lambda db: share(db, lambda lease: db.register("cancelled", 1, lease=lease)),
             "close": close,
         }
         gc.collect()

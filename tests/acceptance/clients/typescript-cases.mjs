@@ -60,6 +60,47 @@ await Promise.all(Array.from({ length: 300 }, () => busy.lock('wanted').then(loc
 assert.equal(held.isLost, false);
 await busy.close();
 
+// A registered or elected key ends with its holder, and replaces no permanent key.
+const writes = [db.put.bind(db), (key, value) => db.update(key, () => value), (key, value) => db.txn(new Txn().put(key, value))];
+await db.put('permanent', 'mine');
+for (const hold of ['register', 'elect']) {
+  for (const write of writes) {
+    const holder = await db[hold]('updated', 'ready');
+    await write('updated', 'draining');
+    assert.equal(await db.get('updated'), 'draining');
+    await holder.close();
+    assert.equal(await db.get('updated'), undefined);
+  }
+  await assert.rejects(db[hold]('permanent', 'temporary'), Conflict);
+}
+assert.equal(await db.get('permanent'), 'mine');
+
+// Locks and registrations share a lease, and end with it or by themselves.
+const lease = await db.lease({ ttlMs: 3_000 }), shared = [], filesWithoutLocks = openFiles();
+while (shared.length < 32) shared.push(await db.lock(`shared/${shared.length}`, { lease }));
+const keyHolders = [await db.register('shared/key', 1, { lease }), await db.elect('shared/leader', 1, { lease })];
+assert.ok(openFiles() < filesWithoutLocks + 8);
+assert.deepEqual((await db.range('shared/')).map(item => item.lease), [lease.id, lease.id]);
+await assert.rejects(db.lock('shared/0', { lease, waitMs: 0 }), { code: 'lock_busy' });
+for (const resource of [shared[0], ...keyHolders]) await resource.close();
+assert.deepEqual([await db.holder('shared/0'), await db.count('shared/'), shared[1].isLost], [undefined, 0, false]);
+await lease.close();
+assert.deepEqual([shared[1].isLost, shared[1].closing.aborted, await db.holder('shared/1')], [true, true, undefined]);
+
+// A reader learns which keys have changed, and cannot change the mirror.
+await db.txn(new Txn().put('changes/a', { list: [1] }).put('changes/b', new Uint8Array([1])).put('changes/c', 1));
+const followed = await db.mirror('changes/'), changes = followed.changes();
+assert.deepEqual((await changes.next()).value, new Set(['a', 'b', 'c']));
+assert.throws(() => followed.get('a').list.push(2), TypeError);
+assert.throws(() => followed.snapshot().delete('a'), TypeError);
+followed.get('b')[0] = followed.snapshot().get('b')[0] = 2;
+assert.deepEqual([followed.get('a'), followed.get('b'), followed.snapshot().get('b')], [{ list: [1] }, new Uint8Array([1]), new Uint8Array([1])]);
+await db.txn(new Txn().delete('changes/c').put('changes/d', 1));
+assert.deepEqual((await changes.next()).value, new Set(['c', 'd']));
+const last = changes.next();
+await followed.close();
+assert.equal((await last).done, true);
+
 // Aborts each operation after each of its asynchronous steps. A seed chooses which steps also close the client.
 const ttlMs = 600_000, close = resource => resource.close();
 const operations = [

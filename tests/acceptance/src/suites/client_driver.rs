@@ -123,7 +123,12 @@ impl Driver {
             "mirrored" => {
                 let state = self.state();
                 let mirror = state.mirror.as_ref().expect("a mirror");
-                json!({ "values": values_of(&mirror.snapshot()), "staleness": mirror.staleness().as_secs_f64(), "states": state.states })
+                json!({
+                    "values": values_of(&mirror.snapshot()),
+                    "staleness": mirror.staleness().as_secs_f64(),
+                    "states": state.states,
+                    "error": mirror.error().map(|error| error.to_string()),
+                })
             }
             "watch" => {
                 let revision = db.mirror(key).await?.snapshot().revision;
