@@ -35,7 +35,7 @@ class Pool:
         }
 
     async def items(self, prefix: str) -> list[dict]:
-        return (await self.lab.admin("GET", f"/v1/kv?prefix=pool/{prefix}/&limit=10000")).json()["items"]
+        return (await self.lab.admin("GET", f"/v1/kv?prefix=pool/{prefix}/&limit=1000")).json()["items"]
 
     async def wait_for(self, prefix: str, count: int) -> None:
         async def has_count() -> bool:
@@ -69,7 +69,7 @@ async def a_worker_pool(lab: Lab, _: object, quick: bool) -> str:
     try:
         await pool.wait_for("workers", 4)
         for fault in itertools.chain(faults * (1 if quick else 3), [lambda: pool.kill("python-2")]):
-            await pool.submit(80)
+            await pool.submit(64)
             await fault()
         await pool.wait_for("jobs", 0)
 

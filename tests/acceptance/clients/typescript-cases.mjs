@@ -62,7 +62,7 @@ await busy.close();
 
 // A registered or elected key ends with its holder, and replaces no permanent key.
 const writes = [db.put.bind(db), (key, value) => db.update(key, () => value), (key, value) => db.txn(new Txn().put(key, value))];
-await db.put('permanent', 'mine');
+await db.put('lasting', 'mine');
 for (const hold of ['register', 'elect']) {
   for (const write of writes) {
     const holder = await db[hold]('updated', 'ready');
@@ -71,31 +71,31 @@ for (const hold of ['register', 'elect']) {
     await holder.close();
     assert.equal(await db.get('updated'), undefined);
   }
-  await assert.rejects(db[hold]('permanent', 'temporary'), Conflict);
+  await assert.rejects(db[hold]('lasting', 'temporary'), Conflict);
 }
-assert.equal(await db.get('permanent'), 'mine');
+assert.equal(await db.get('lasting'), 'mine');
 
 // Locks and registrations share a lease, and end with it or by themselves.
 const lease = await db.lease({ ttlMs: 3_000 }), shared = [], filesWithoutLocks = openFiles();
-while (shared.length < 32) shared.push(await db.lock(`shared/${shared.length}`, { lease }));
-const keyHolders = [await db.register('shared/key', 1, { lease }), await db.elect('shared/leader', 1, { lease })];
+while (shared.length < 32) shared.push(await db.lock(`sharing/${shared.length}`, { lease }));
+const keyHolders = [await db.register('sharing/key', 1, { lease }), await db.elect('sharing/leader', 1, { lease })];
 assert.ok(openFiles() < filesWithoutLocks + 8);
-assert.deepEqual((await db.range('shared/')).map(item => item.lease), [lease.id, lease.id]);
-await assert.rejects(db.lock('shared/0', { lease, waitMs: 0 }), { code: 'lock_busy' });
+assert.deepEqual((await db.range('sharing/')).map(item => item.lease), [lease.id, lease.id]);
+await assert.rejects(db.lock('sharing/0', { lease, waitMs: 0 }), { code: 'lock_busy' });
 for (const resource of [shared[0], ...keyHolders]) await resource.close();
-assert.deepEqual([await db.holder('shared/0'), await db.count('shared/'), shared[1].isLost], [undefined, 0, false]);
+assert.deepEqual([await db.holder('sharing/0'), await db.count('sharing/'), shared[1].isLost], [undefined, 0, false]);
 await lease.close();
-assert.deepEqual([shared[1].isLost, shared[1].closing.aborted, await db.holder('shared/1')], [true, true, undefined]);
+assert.deepEqual([shared[1].isLost, shared[1].closing.aborted, await db.holder('sharing/1')], [true, true, undefined]);
 
 // A reader learns which keys have changed, and cannot change the mirror.
-await db.txn(new Txn().put('changes/a', { list: [1] }).put('changes/b', new Uint8Array([1])).put('changes/c', 1));
-const followed = await db.mirror('changes/'), changes = followed.changes();
+await db.txn(new Txn().put('changed/a', { list: [1] }).put('changed/b', new Uint8Array([1])).put('changed/c', 1));
+const followed = await db.mirror('changed/'), changes = followed.changes();
 assert.deepEqual((await changes.next()).value, new Set(['a', 'b', 'c']));
 assert.throws(() => followed.get('a').list.push(2), TypeError);
 assert.throws(() => followed.snapshot().delete('a'), TypeError);
 followed.get('b')[0] = followed.snapshot().get('b')[0] = 2;
 assert.deepEqual([followed.get('a'), followed.get('b'), followed.snapshot().get('b')], [{ list: [1] }, new Uint8Array([1]), new Uint8Array([1])]);
-await db.txn(new Txn().delete('changes/c').put('changes/d', 1));
+await db.txn(new Txn().delete('changed/c').put('changed/d', 1));
 assert.deepEqual((await changes.next()).value, new Set(['c', 'd']));
 const last = changes.next();
 await followed.close();
