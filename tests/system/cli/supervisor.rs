@@ -44,7 +44,7 @@ async fn no_signal_leaves_a_descendant_beside_the_next_holder() -> Outcome<()> {
 #[tokio::test]
 async fn no_descendant_survives_on_a_terminal() -> Outcome<()> {
     let script = r#"echo "trap '' TERM HUP; $idle" >child
-        for job in 'bash child; true' '(bash child &); sleep 100'; do
+        for job in 'bash child; true' '(bash child &); sleep 100' 'timeout 1h bash child; true'; do
             for end in 'kill $(cat holder)' 'kill -9 $(cat holder)' '$balsa unlock l >&2'; do
                 rm -f pid done
                 on-terminal "$balsa lock l --ttl 3s --kill-after 200ms -- bash -c 'echo \$PPID >holder; $job'
@@ -53,6 +53,21 @@ async fn no_descendant_survives_on_a_terminal() -> Outcome<()> {
                 touch done; wait $!; $balsa lock l --wait 60s -- true
             done
         done"#;
+    scenario(script).await.map(drop)
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_descendant_in_another_group_stops_too() -> Outcome<()> {
+    let script = r#"export -f gone; echo "$idle" >child
+        for job in 'timeout 1h' 'setsid --wait'; do
+            hold "$job bash child; true" --kill-after 10m
+            kill $holder; $balsa lock l --wait 60s -- bash -c gone
+            hold "$job bash child; true"
+            $balsa unlock l >&2; await gone
+        done
+        hold 'timeout 1h bash child; true' --ttl 3s
+        kill -9 $holder; $balsa lock l --wait 60s -- bash -c gone"#;
     scenario(script).await.map(drop)
 }
 

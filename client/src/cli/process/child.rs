@@ -4,14 +4,14 @@
 //! outlive it.
 
 use super::descendants::Descendants;
-use super::family::{self, Family, MARK_VARIABLE};
+use super::family::{Family, Mark};
 use super::signals::{Received, Signals};
 use super::table::is_stopped_by_quit;
 use super::zombies::Awaited;
 use crate::cli::args::KillMode;
 use crate::cli::connection;
 use crate::cli::error::CliError;
-use rustix::process::{self, Pid, Signal};
+use rustix::process::{Pid, Signal};
 use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
@@ -26,19 +26,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Shells report a process that was killed by a signal with this exit code plus the signal number.
 const SIGNAL_EXIT_BASE: i32 = 128;
 /// A script that waits for the end of its input, and then stops the process or group `$1` within `$2`
-/// seconds. It also stops the processes of the group `$4` that have the variable `$3`, if that is given.
+/// seconds. It also stops the other processes of its session that have the variable `$3`, if that is given.
 /// BusyBox's `kill` fails on `--`, and dash's `kill -s` needs it.
 const GUARD: &str = r#"trap '' HUP INT QUIT TERM; read _
+command=$1 grace=$2 mark=$3
+describe() { read -r stat <"/proc/$1/stat" && set -- ${stat##*) } && group=$3 session=$4; }
 marked() {
-  [ -z "$1" ] || for process in /proc/[0-9]*; do
-    read -r stat <"$process/stat" && set -- "$1" "$2" ${stat##*) } && [ "$5" = "$2" ] &&
-      tr '\0' '\n' <"$process/environ" | grep -qxF "$1" && echo "${process#/proc/}"
+  [ -n "$mark" ] && describe $$ && own=$session || return
+  for process in /proc/[0-9]*; do
+    pid=${process#/proc/}
+    describe "$pid" && [ "$session" = "$own" ] && [ "$pid" != "$command" ] && [ "-$group" != "$command" ] &&
+      tr '\0' '\n' <"$process/environ" | grep -qxF "$mark" && echo "$pid"
   done
 }
 found=
-for target in "$1" $(marked "$3" "$4" | grep -vxF -e "$1"); do kill -TERM "$target" && found=yes; done
-[ -z "$found" ] || sleep "$2"
-for target in "$1" $(marked "$3" "$4"); do kill -KILL "$target"; done"#;
+for target in "$command" $(marked); do kill -TERM "$target" && found=yes; done
+[ -z "$found" ] || sleep "$grace"
+for target in "$command" $(marked); do kill -KILL "$target"; done"#;
 
 /// A running command. It is killed if it is dropped.
 pub(in crate::cli) struct ChildProcess {
@@ -65,9 +69,9 @@ pub(in crate::cli) struct ChildProcess {
 }
 
 impl ChildProcess {
-    /// Starts a command. With a process group of its own, it loses the terminal's input and signals. Without
-    /// one, its descendants are found only on Linux. If this process is killed, the command has `orphan_grace`
-    /// to exit.
+    /// Starts a command. With a process group of its own, it loses the terminal's input and signals. Its
+    /// descendants outside such a group are found only on Linux. If this process is killed, the command has
+    /// `orphan_grace` to exit.
     pub(in crate::cli) fn start(
         mut command: Command,
         has_group: bool,
@@ -75,10 +79,9 @@ impl ChildProcess {
     ) -> Result<ChildProcess, CliError> {
         if has_group {
             command.process_group(0);
-        } else {
-            command.env(MARK_VARIABLE, family::mark());
         }
-        ChildProcess::spawn(command, has_group, orphan_grace)
+        let mark = Mark::put_on(command.as_std_mut());
+        ChildProcess::spawn(command, has_group, Some(mark), orphan_grace)
     }
 
     /// Starts a command in a session of its own. It has a process group, and can still read a terminal.
@@ -87,12 +90,13 @@ impl ChildProcess {
         orphan_grace: Duration,
     ) -> Result<ChildProcess, CliError> {
         balsa_sys::start_session(command.as_std_mut());
-        ChildProcess::spawn(command, true, orphan_grace)
+        ChildProcess::spawn(command, true, None, orphan_grace)
     }
 
     fn spawn(
         mut command: Command,
         has_group: bool,
+        mark: Option<Mark>,
         orphan_grace: Duration,
     ) -> Result<ChildProcess, CliError> {
         connection::pass_to(command.as_std_mut());
@@ -106,13 +110,13 @@ impl ChildProcess {
             .and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?))
             .ok_or_else(|| failed(&"it has no ID"))?;
 
-        let guard = start_guard(pid, has_group, orphan_grace);
+        let guard = start_guard(pid, has_group, mark.as_ref(), orphan_grace);
 
         Ok(ChildProcess {
             _awaited: Awaited::new(guard.iter().chain([&child]).filter_map(Child::id).collect()),
             child,
             pid,
-            family: if has_group { Family::Group(pid) } else { Family::marked(pid) },
+            family: Family::new(pid, has_group, mark),
             kill_mode: KillMode::Group,
             stop_time: Duration::ZERO,
             stop_signal: Signal::TERM,
@@ -184,7 +188,7 @@ impl ChildProcess {
 
         // The terminal signals all processes of this group, and a second Ctrl-C makes many programs skip
         // their cleanup.
-        if matches!(self.family, Family::Group(_)) || !received.is_from_terminal {
+        if self.family.has_group() || !received.is_from_terminal {
             self.ask_to_stop(received.number, self.reaches_group(received));
         }
     }
@@ -218,7 +222,10 @@ impl ChildProcess {
             match exited {
                 Some(status) if !self.family.is_alive() => return Ok((status, false)),
                 // A shell's background jobs ignore SIGINT and SIGQUIT.
-                Some(_) => self.terminate(),
+                Some(_) => {
+                    self.terminate();
+                    self.family.terminate_orphans();
+                }
                 None => {}
             }
             if let Some(descendants) = &mut self.descendants {
@@ -248,11 +255,8 @@ impl ChildProcess {
 
     /// Sends SIGKILL to the command and its descendants.
     pub(in crate::cli) fn kill(&mut self) {
-        // Without a group, the processes get a signal one by one, so none may start another one meanwhile.
-        if matches!(self.family, Family::Marked { .. }) {
-            self.send(Signal::STOP.as_raw(), true);
-        }
-        self.send(Signal::KILL.as_raw(), true);
+        self.family.kill();
+        self.send(Signal::KILL.as_raw(), false);
     }
 
     /// Returns whether a signal goes to all descendants at once, as a terminal's would without this process.
@@ -284,19 +288,14 @@ impl ChildProcess {
 
 /// Starts the [`GUARD`] of a command. Its input is a pipe that only this process holds, so the input ends
 /// however this process dies.
-fn start_guard(command: Pid, has_group: bool, orphan_grace: Duration) -> Option<Child> {
+fn start_guard(command: Pid, has_group: bool, mark: Option<&Mark>, orphan_grace: Duration) -> Option<Child> {
     // Under another lock, this process is killed only when that lock has no time left.
     let grace = if std::env::var_os(TOKEN_VARIABLE).is_some() { Duration::ZERO } else { orphan_grace };
     let target = if has_group { -command.as_raw_pid() } else { command.as_raw_pid() };
 
     let mut guard = Command::new("/bin/sh");
     guard.args(["-c", GUARD, "balsa-guard", &target.to_string(), &grace.as_secs_f32().to_string()]);
-    if !has_group {
-        guard.args([
-            format!("{MARK_VARIABLE}={}", family::mark()),
-            process::getpgrp().as_raw_pid().to_string(),
-        ]);
-    }
+    guard.args(mark.map(|Mark(variable)| variable));
     guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
 
     // The guard must survive a signal to this process's group.

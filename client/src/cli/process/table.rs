@@ -16,7 +16,7 @@ pub(super) struct Process {
     pub(super) pid: Pid,
     pub(super) parent: i32,
     pub(super) group: i32,
-    session: i32,
+    pub(super) session: i32,
     /// The time of its start, in clock ticks since the boot.
     pub(super) started: u64,
     pub(super) is_zombie: bool,
