@@ -173,7 +173,7 @@ impl AtomicFile {
 }
 
 /// Follows symbolic links, and returns the path of their final target, which need not exist.
-fn resolve_symlinks(destination: &Path) -> io::Result<PathBuf> {
+pub(crate) fn resolve_symlinks(destination: &Path) -> io::Result<PathBuf> {
     let mut destination = destination.to_owned();
     for _ in 0..LINKS_MAX {
         let Ok(named) = std::fs::read_link(&destination) else { return Ok(destination) }; // not a symbolic link

@@ -11,6 +11,7 @@ use reqwest::Method;
 use rustix::fs::{FileType, OFlags, Stat, fcntl_getfl, fstat};
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -146,7 +147,15 @@ pub fn prepare_to_replace(path: &Path, new: &Reader) -> io::Result<()> {
     if old.cluster == header.cluster {
         Ok(())
     } else if new.extensions().ancestors.contains(&old.cluster) {
-        keep_replaced(path, &path.with_added_extension(&old.cluster))
+        // An earlier attempt may have linked this file already.
+        let copy = path.with_added_extension(&old.cluster);
+        if copy.exists() && copy.metadata()?.ino() != path.metadata()?.ino() {
+            let copy = copy.display();
+            return Err(io::Error::other(format!(
+                "this backup cannot be kept as {copy}, which exists; {advice}"
+            )));
+        }
+        keep_replaced(path, &copy)
     } else {
         Err(io::Error::other(format!(
             "this is a backup of cluster {}, which the running cluster {} does not continue; restore it, or {advice}",

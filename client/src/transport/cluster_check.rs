@@ -128,7 +128,7 @@ impl Transport {
                 if problem.status == StatusCode::MISDIRECTED_REQUEST =>
             {
                 let responses = self.survey(IDENTITY_PATH, usize::MAX, limit).await;
-                Err(find_own_cluster(&mut lineage.lock(), &responses, endpoint, *problem))
+                Err(find_own_cluster(&mut lineage.lock(), &responses, self.given().len(), endpoint, *problem))
             }
             (result, _) => result,
         }
@@ -257,10 +257,11 @@ impl Transport {
 }
 
 /// Decides how a call continues after `endpoint` has rejected it as meant for another cluster, given the `responses` of
-/// a survey. A descendant is followed only if no endpoint leads to the current cluster.
+/// a survey of all `endpoints`. A descendant is followed only if none leads to the current cluster.
 fn find_own_cluster(
     lineage: &mut Lineage,
     responses: &[BufferedResponse],
+    endpoints: usize,
     endpoint: &str,
     mut problem: Problem,
 ) -> Attempt {
@@ -275,7 +276,13 @@ fn find_own_cluster(
             lineage.follow(&descendant.cluster);
         } else if let Some((response, other)) = found.first() {
             problem.detail = unrelated(&response.endpoint, &other.cluster, &current);
-            return Attempt::Problem(Box::new(problem));
+
+            // The endpoints that have not responded may still lead to the client's cluster.
+            return if found.len() == endpoints {
+                Attempt::Problem(Box::new(problem))
+            } else {
+                Attempt::NotSent(Cause::NoAnswer { endpoint: endpoint.to_owned(), error: problem.detail })
+            };
         }
     }
     let error = format!("it does not belong to cluster {current}");

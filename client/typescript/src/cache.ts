@@ -64,7 +64,7 @@ export class CacheFile {
       if (!this.lineage.admits(identity)) {
         throw new ClusterChanged(
           `the cache is from cluster ${this.lineage.current}, which the running cluster ${cluster} does not continue; ` +
-            `restore a backup, or to use the new cluster, delete ${this.#path} and restart this program`,
+            `restore a backup, or to use the new cluster, move ${this.#path} away and restart this program`,
           'wrong_cluster',
         );
       }

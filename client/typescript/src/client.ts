@@ -223,7 +223,8 @@ export class Client implements AsyncDisposable {
   /** Deletes a key, and returns whether it existed. */
   async delete(key: string, options: WriteOptions = {}): Promise<boolean> {
     checkOptions('delete', 'strict', options, ['ifRevision', 'fence', 'signal']);
-    if (isSet(options.fence)) return (await this.#conditional(new Txn().delete(key), key, options)).results[0] === true;
+    if (isSet(options.fence) || this.#transport.keyOwners.has(key))
+      return (await this.#conditional(new Txn().delete(key), key, options)).results[0] === true;
     const call: Call = {
       kind: 'write',
       method: 'DELETE',
@@ -281,7 +282,9 @@ export class Client implements AsyncDisposable {
 
     const { ttlMs, signal } = options;
     const query = { by, ttl: isSet(ttlMs) ? duration(ttlMs) : undefined };
-    const call: Call = { kind: 'write', method: 'POST', path: pathOf('increment', key), query, signal };
+    const headers = this.#fences([key]);
+    if (this.#transport.keyOwners.has(key)) headers['balsa-leased-keys'] = encodeURIComponent(key);
+    const call: Call = { kind: 'write', method: 'POST', path: pathOf('increment', key), query, headers, signal };
     return (await this.#transport.json<{ value: number }>(call)).value;
   }
 
@@ -332,6 +335,7 @@ export class Client implements AsyncDisposable {
       owners.size ? request.withLeases(owners) : request,
       signal,
     );
+    if (owners.size) call.headers = { ...call.headers, ...this.#fences(request.writtenKeys) };
     const result = parseResult(await this.#transport.json<WireTxnResult>(call));
     if (owners.size) request.report(result.succeeded, owners);
     if (fence && !result.succeeded && !(await this.txn(new Txn().ifLock(fence), { signal })).succeeded) throw fence.markLost();
@@ -460,6 +464,14 @@ export class Client implements AsyncDisposable {
     }
     if (resource instanceof Lock) untie();
     return resource;
+  }
+
+  /** Returns the header that lets only a current leader write the keys of this client's elections. */
+  #fences(keys: string[]): Record<string, string> {
+    const locks = [...new Set(keys)].map(key => this.#transport.keyOwners.get(key)).filter(owner => owner instanceof Lock);
+    const cluster = this.#transport.settings.expectedCluster ?? this.#transport.lineage.current;
+    const fences = locks.map(lock => `${cluster}:${lock.token}:${encodeURIComponent(lock.name)}`);
+    return fences.length && cluster ? { 'balsa-fences': fences.join(' ') } : {};
   }
 
   async #read(key: string, { revision, stale, signal }: ReadOptions): Promise<Reply | undefined> {

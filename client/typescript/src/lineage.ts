@@ -1,6 +1,6 @@
 /** The clusters that a client or a cache file belongs to: the first one that it met, and those restored from it. */
 
-import { ClusterChanged } from './errors.js';
+import { ClusterChanged, Unavailable } from './errors.js';
 
 /** A cluster's ID, with those of the clusters that it was restored or recovered from. */
 export interface Identity {
@@ -42,13 +42,17 @@ export class Lineage {
   }
 
   /** Follows a descendant if no endpoint leads to the current cluster. Throws if they lead only to unrelated ones. */
-  choose(found: Map<string, Identity>): void {
+  choose(found: Map<string, Identity>, endpoints: number): void {
     const identities = [...found.values()];
     if (identities.some(({ cluster }) => cluster === this.current)) return;
 
     const descendant = identities.find(identity => this.admits(identity));
     if (descendant) return this.follow(descendant.cluster);
-    for (const [endpoint, { cluster }] of found) throw this.unrelated(endpoint, cluster);
+    for (const [endpoint, { cluster }] of found) {
+      // The endpoints that have not responded may still lead to the current cluster.
+      const error = this.unrelated(endpoint, cluster);
+      throw found.size === endpoints ? error : new Unavailable(error.message);
+    }
   }
 
   unrelated(endpoint: string, cluster: string): ClusterChanged {

@@ -327,7 +327,7 @@ export class Transport {
     } catch (error) {
       if (!cluster || !(error instanceof ClusterChanged)) throw error;
     }
-    if (this.lineage.current === cluster) this.lineage.choose(await this.#survey(call, limit));
+    if (this.lineage.current === cluster) this.lineage.choose(await this.#survey(call, limit), this.settings.endpoints.length);
     throw new Unavailable(`${endpoint} does not belong to cluster ${cluster}`);
   }
 
@@ -339,7 +339,8 @@ export class Transport {
     limit: number,
     expectedCluster?: string,
   ): Promise<Reply> {
-    if (call.method !== 'GET') Object.assign(headers, this.settings.inherited);
+    for (const [name, value] of call.method === 'GET' ? [] : Object.entries(this.settings.inherited))
+      headers[name] = `${value} ${call.headers?.[name] ?? ''}`.trim();
     if (token && protectsTokens(endpoint)) headers.authorization = `Bearer ${token}`;
     // The node's own timeout comes first, so that its response states the outcome.
     if (limit >= 1_200 && call.kind !== 'wait') headers['balsa-timeout-ms'] = String(Math.round(limit - 200));

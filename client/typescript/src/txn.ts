@@ -101,6 +101,12 @@ export class Txn {
     return [...this.#body.then, ...this.#body.else].some(operation => !('get' in operation));
   }
 
+  /** @internal */
+  get writtenKeys(): string[] {
+    const operations = [...this.#body.then, ...this.#body.else] as Partial<Record<'put' | 'delete', { key: string }>>[];
+    return operations.flatMap(operation => (operation.put ?? operation.delete)?.key ?? []);
+  }
+
   /** @internal Returns a copy that writes nothing unless the lock is held. */
   fenced(lock: Lock): Txn {
     if (this.#body.else.some(operation => !('get' in operation)))

@@ -11,13 +11,13 @@ use std::sync::Arc;
 const FENCES: HeaderName = HeaderName::from_static(header::FENCES);
 const LEASED_KEYS: HeaderName = HeaderName::from_static(header::LEASED_KEYS);
 /// The maximum number of entries in each header. Fences are a part of the write's log entry.
-const ENTRIES_MAX: usize = 16;
+const ENTRIES_MAX: usize = 128;
 
 const INVALID_FENCES: HttpError = HttpError::Holdings(
-    "Balsa-Fences must be the value of BALSA_FENCES: up to 16 times CLUSTER:TOKEN:NAME, separated by spaces",
+    "Balsa-Fences must be the value of BALSA_FENCES: up to 128 times CLUSTER:TOKEN:NAME, separated by spaces",
 );
 const INVALID_KEYS: HttpError = HttpError::Holdings(
-    "Balsa-Leased-Keys must be the value of BALSA_LEASED_KEYS: up to 16 percent-encoded keys, separated by spaces",
+    "Balsa-Leased-Keys must be the value of BALSA_LEASED_KEYS: up to 128 percent-encoded keys, separated by spaces",
 );
 
 /// Parses both headers. The locks of unrelated clusters are left out.

@@ -9,7 +9,7 @@ use balsa_engine::request::{AdminError, ReadError, Unavailable, WriteError};
 use balsa_store::command::{self, CommandResult, RejectReason};
 use balsa_store::{HistoryError, StoreError};
 use balsa_wire::cluster::Check;
-use balsa_wire::header::{FENCES_VARIABLE, LEASED_KEYS_VARIABLE};
+use balsa_wire::header::FENCES_VARIABLE;
 
 /// The reasons why a well-formed request can fail.
 #[derive(Debug, thiserror::Error)]
@@ -133,8 +133,8 @@ pub(crate) enum Error {
     Fenced(Vec<command::Fence>),
     /// A write would make the key of the client's parent process permanent.
     #[error(
-        "`{key}` must end with the `balsa` command that started this program, but has no lease at present; unset \
-         {LEASED_KEYS_VARIABLE} to write a permanent key"
+        "`{key}` is not registered at present, as while its check fails or its program stops, and this write would make \
+         it permanent"
     )]
     NotRegistered {
         /// The key.

@@ -322,6 +322,12 @@ async def endpoints_of_two_clusters(lab, drivers, _):
     with lab.paused(0):
         for driver, (outcome, _) in zip(drivers, await each(drivers, lambda driver: driver.fails("get", "later", impatient=True)), strict=True):
             same(outcome, "not_applied", driver)
+
+    # A call outlasts a short outage of the client's own cluster.
+    lab.kill(0)
+    writing = each(drivers, lambda driver: driver("put", "later", value=4))
+    lab.start_node(0, "--data", "restored")
+    await writing
     lab.kill(1)
 
 

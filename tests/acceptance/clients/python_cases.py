@@ -115,6 +115,16 @@ class Cases(unittest.TestCase):
             self.db.delete("updated")
             eventually(lambda: self.db.get("updated") == "draining")
 
+    def test_a_deposed_leader_cannot_write_its_key(self):
+        with balsa.connect() as old:
+            writes = [lambda key: old.txn(balsa.Txn().put(key, 3)), lambda key: old.update(key, lambda _: 3), old.increment, old.delete]
+            token = old.elect("deposed", 1, ttl=600).token
+            run(old._client._transport.send(Call(Kind.READ, "DELETE", "/v1/locks/deposed", {"token": token})))
+            self.db.elect("deposed", 2)
+            for write in writes:
+                self.assertRaises(balsa.LockLost, write, "deposed")
+        self.assertEqual(self.db.get("deposed"), 2)
+
     def test_a_permanent_key_is_not_taken_over(self):
         self.db.put("permanent", "mine")
         for hold in (self.db.register, self.db.elect):

@@ -75,6 +75,14 @@ for (const hold of ['register', 'elect']) {
 }
 assert.equal(await db.get('lasting'), 'mine');
 
+// A former leader cannot write its successor's key.
+const former = connect(), stolen = await former.elect('deposed-ts', 1, { ttlMs: 600_000 });
+stolen.token -= 1; // the token of an earlier term
+const lateWrites = [key => former.txn(new Txn().put(key, 3)), key => former.update(key, () => 3), key => former.increment(key), key => former.delete(key)];
+for (const write of lateWrites) await assert.rejects(write('deposed-ts'), LockLost);
+assert.equal(await db.get('deposed-ts'), 1);
+await former.close();
+
 // Locks and registrations share a lease, and end with it or by themselves.
 const lease = await db.lease({ ttlMs: 3_000 }), shared = [], filesWithoutLocks = openFiles();
 while (shared.length < 32) shared.push(await db.lock(`sharing/${shared.length}`, { lease }));

@@ -54,7 +54,7 @@ async fn an_updated_key_ends_with_its_process() -> Outcome<()> {
     let script = r#"update='$balsa put k draining >&2 && $balsa get k'
         $balsa elect k --value ready -- sh -c "$update"; $balsa range k --count
         $balsa lock l --show k -- sh -c "$update"; $balsa range k --count
-        $balsa register k ready -- sh -c "until \$balsa get k >&2; do sleep 0.02; done; $update"
+        $balsa register k ready -- sh -c "$update"
         $balsa range k --count"#;
     at_both_levels(script, &"\"draining\"\n0\n".repeat(3)).await
 }

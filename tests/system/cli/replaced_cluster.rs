@@ -50,7 +50,7 @@ async fn a_new_command_keeps_the_copy_and_says_how_to_move_on() -> Outcome<()> {
 
         for command in "${commands[@]}"; do
             if $balsa $command 2>error; then echo "ran: $command"; fi
-            wc -l <error | tr -d ' '; sed -n 's/.*to use the new cluster, delete \([^; ]*\).*/\1/p' error >>records
+            wc -l <error | tr -d ' '; sed -n 's/.*to use the new cluster, move \([^; ]*\).*/\1/p' error >>records
         done
         ls directory; cat file.env
 

@@ -54,7 +54,7 @@ async fn a_file_that_is_not_accepted_in_place_is_rolled_back() -> Outcome<()> {
         LC_ALL=C ls -A; ls -l target | cut -c1-10; [ -L file ]"#;
     assert_eq!(
         scenario(script).await?,
-        "none\nreloaded\n1121reloaded\n.file.balsa-cluster\nfile\ntarget\n-rw-r-----\n"
+        "none\nreloaded\n1121reloaded\n.target.balsa-cluster\nfile\ntarget\n-rw-r-----\n"
     );
     Ok(())
 }

@@ -52,7 +52,7 @@ class CacheFile:
             if not self.lineage.admits(identity):
                 raise ClusterChanged(
                     f"the cache is from cluster {self.lineage.current}, which the running cluster {cluster} does not continue; "
-                    f"restore a backup, or to use the new cluster, delete {self._path} and restart this program",
+                    f"restore a backup, or to use the new cluster, move {self._path} away and restart this program",
                     "wrong_cluster",
                 )
         self.lineage.follow(cluster)

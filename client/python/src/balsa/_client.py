@@ -7,6 +7,7 @@ import itertools
 import random
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Self
+from urllib.parse import quote
 
 from ._errors import BalsaError, Conflict, LeaseLost, NotApplied, OutcomeUnknown
 from ._items import Item, duration, parse_item, path, raw_value
@@ -178,6 +179,8 @@ class AsyncClient(Owner):
 
     async def delete(self, key: str, *, if_revision: int | None = None, fence: Lock | None = None) -> bool:
         """Deletes a key, and returns whether it existed. The conditions are those of `put`."""
+        if not fence and isinstance(owner := self._transport.key_owners.get(key), Lock):
+            fence = owner
         if fence:
             return bool((await self._conditional(Txn().delete(key), key, if_revision, fence)).results[0])
         call = Call(Kind.WRITE, "DELETE", path("kv", key), headers=_precondition(if_revision))
@@ -227,7 +230,10 @@ class AsyncClient(Owner):
         if ttl is not None:
             query["ttl"] = duration(ttl)
 
-        counter = await self._transport.json(Call(Kind.WRITE, "POST", path("increment", key), query))
+        headers = self._fences([key])
+        if key in self._transport.key_owners:
+            headers["balsa-leased-keys"] = quote(key, safe="")
+        counter = await self._transport.json(Call(Kind.WRITE, "POST", path("increment", key), query, headers=headers))
         return int(counter["value"])
 
     async def update(self, key: str, change: Callable[[Any], Any], *, fence: Lock | None = None) -> Any:
@@ -274,6 +280,7 @@ class AsyncClient(Owner):
         writes = any("get" not in operation for operation in txn._body["then"] + txn._body["else"])
         owners = self._transport.key_owners
         call = post(Kind.WRITE if writes else Kind.READ, "/v1/txn", txn._with_leases(owners))
+        call.headers |= self._fences(txn._written_keys())
         result = parse_result(await self._transport.json(call))
         txn._report(result.succeeded, owners)
         return result
@@ -356,6 +363,13 @@ class AsyncClient(Owner):
         """
         async with self._own(Candidate(self._transport, name, value, self._expiry(ttl, lease))) as candidate:
             return await candidate.run(work)
+
+    def _fences(self, keys: list[str]) -> dict[str, str]:
+        """Returns the header that lets only a current leader write the keys of this client's elections."""
+        owners = [self._transport.key_owners.get(key) for key in dict.fromkeys(keys)]
+        cluster = self._transport.settings.expected_cluster or self._transport.lineage.current
+        fences = [f"{cluster}:{lock.token}:{quote(lock.name, safe='')}" for lock in owners if isinstance(lock, Lock)]
+        return {"balsa-fences": " ".join(fences)} if fences and cluster else {}
 
     def _expiry(self, ttl: float | None, lease: Lease | None) -> float | Lease:
         """Returns the lease to share, or else the time to live of a new one."""

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from ._errors import ClusterChanged
+from ._errors import ClusterChanged, Unavailable
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class Lineage:
         """Follows these clusters, unless one is followed already."""
         self.clusters = self.clusters or clusters.copy()
 
-    def choose(self, found: Mapping[str, Identity]) -> None:
+    def choose(self, found: Mapping[str, Identity], endpoints: int) -> None:
         """Follows a descendant if no endpoint leads to the current cluster. Raises if they lead only to unrelated ones."""
         if not found or any(identity.cluster == self.current for identity in found.values()):
             return
@@ -55,7 +55,9 @@ class Lineage:
             if self.admits(identity):
                 return self.follow(identity.cluster)
         endpoint, identity = next(iter(found.items()))
-        raise self.unrelated(endpoint, identity.cluster)
+        error = self.unrelated(endpoint, identity.cluster)
+        # The endpoints that have not responded may still lead to the current cluster.
+        raise error if len(found) == endpoints else Unavailable(str(error))
 
     def unrelated(self, endpoint: str, cluster: str) -> ClusterChanged:
         return ClusterChanged(

@@ -1,6 +1,8 @@
 """Immutable states of a mirror. Each shares most of its memory with the one before, so that a change copies little."""
 
 import itertools
+import contextlib
+import marshal
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
@@ -76,6 +78,9 @@ def copied(value: Any) -> Any:
     """Returns a deep copy of parsed JSON. Unlike `copy.deepcopy`, this is quick, and works at any depth."""
     if not isinstance(value, dict | list):
         return value
+    with contextlib.suppress(ValueError):  # too deep, or a fallback with other types
+        return marshal.loads(marshal.dumps(value))
+
     root = [value]
     pending: list[Any] = [root]
     while pending:

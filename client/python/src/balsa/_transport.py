@@ -342,13 +342,14 @@ class Transport:
         except ClusterChanged:
             pass
         if self.lineage.current == cluster:
-            self.lineage.choose(await self._survey(call, limit / len(self.settings.endpoints)))
+            endpoints = len(self.settings.endpoints)
+            self.lineage.choose(await self._survey(call, limit / endpoints), endpoints)
         raise Unavailable(f"{endpoint} does not belong to cluster {cluster}")
 
     async def _request(self, endpoint: str, call: Call, token: str | None, limit: float, more: dict[str, str]) -> httpx.Response:
         headers, query = dict(call.headers), {**(call.query or {}), **more}
         if call.method != "GET":
-            headers |= self.settings.inherited
+            headers |= {name: f"{value} {headers.get(name, '')}".strip() for name, value in self.settings.inherited.items()}
         if token and self._gets_token[endpoint]:
             headers["authorization"] = f"Bearer {token}"
         if limit >= 1.2 and call.kind is not Kind.WAIT:

@@ -65,6 +65,10 @@ class Txn:
         """Deletes a key. The result is whether it existed."""
         return self._add(self._branch, {"delete": {"key": key}})
 
+    def _written_keys(self) -> list[str]:
+        operations = self._body["then"] + self._body["else"]
+        return [write["key"] for operation in operations if (write := operation.get("put") or operation.get("delete"))]
+
     def _with_leases(self, owners: Mapping[str, KeyOwner]) -> dict[str, list[dict[str, Any]]]:
         """Returns the request, in which each put of a registered or elected key has a lease."""
 

@@ -100,13 +100,6 @@ pub(super) async fn put(client: &Client, output: &Output, mut args: PutArgs) -> 
         if became_string && old.content_type.is_some() {
             output.note("warning: the key held plain text, and is now a JSON string, which etcd clients read with quotes; use --plain to avoid that");
         }
-
-        let is_permanent = args.ttl.is_none() && args.lease.is_none() && !args.keep_ttl;
-        if old.lease.is_some() && is_permanent {
-            output.note(
-                "warning: the key had a lease or a TTL, and is now permanent; use --keep-ttl to avoid that",
-            );
-        }
     }
     if let Some(hint) = value::hint(given, json.as_deref()) {
         output.note(&hint);

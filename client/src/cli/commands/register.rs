@@ -21,6 +21,8 @@ use tokio::time::{sleep, timeout};
 const RECHECK_PAUSE: Duration = Duration::from_secs(1);
 /// The longest time by which a slow deletion of the key delays the signal to stop, beyond `--drain`.
 const DELETION_WAIT: Duration = Duration::from_secs(1);
+/// The longest time by which an outage delays the start of the command.
+const REGISTRATION_WAIT: Duration = Duration::from_secs(1);
 
 /// Runs the command, and returns its exit code.
 pub(super) async fn run(client: &Client, output: &Output, args: &RegisterArgs) -> Result<u8, CliError> {
@@ -28,7 +30,18 @@ pub(super) async fn run(client: &Client, output: &Output, args: &RegisterArgs) -
     let mut signals = Signals::for_service(args.service.stop_signal)?;
     let mut command = service::command(&args.service);
     holdings::pass_leased_key(&mut command, &args.key);
-    let mut service = Service::start(command, &args.service, &mut signals)?;
+
+    // The command may write its key at once, which needs the key's lease.
+    if args.check.is_none() {
+        let _ = timeout(REGISTRATION_WAIT, registration.update(true)).await;
+    }
+    let mut service = match Service::start(command, &args.service, &mut signals) {
+        Ok(service) => service,
+        Err(error) => {
+            registration.close().await;
+            return Err(error);
+        }
+    };
 
     let (health, is_healthy) = watch::channel(args.check.is_none());
     let advertise =

@@ -69,7 +69,7 @@ pub(in crate::cli) async fn check_one_cluster(client: &Client) -> Result<(), Cli
 }
 
 /// Returns the lineage of a local copy once it has the keys of `cluster`, given the `recorded` one. Fails if the
-/// copy belongs to an unrelated cluster. `path` is what the user deletes to move on.
+/// copy belongs to an unrelated cluster. `path` is the file that ties the copy to its cluster.
 pub(in crate::cli) async fn follow(
     client: &Client,
     mut recorded: Lineage,
@@ -87,7 +87,7 @@ pub(in crate::cli) async fn follow(
         if !recorded.admits(&found) {
             return Err(CliError::Failed(format!(
                 "the local copy is from cluster {}, which the running cluster {cluster} does not continue; restore a backup, or \
-                 to use the new cluster, delete {}",
+                 to use the new cluster, move {} away",
                 own.escape_debug(),
                 path.display()
             )));

@@ -202,13 +202,13 @@ pub(super) fn request_headers() -> Value {
             "Balsa-Fences",
             "The value of `BALSA_FENCES`, which `balsa lock` sets for its command: `CLUSTER:TOKEN:NAME` for each lock, separated by \
              spaces. Unless the locks of this cluster are still held, the write fails with `lock_lost`. Leases and locks are exempt.",
-            "^[0-9a-f]{16}:[0-9]{1,19}:[A-Za-z0-9%._~-]+( [0-9a-f]{16}:[0-9]{1,19}:[A-Za-z0-9%._~-]+){0,15}$",
+            "^[0-9a-f]{16}:[0-9]{1,19}:[A-Za-z0-9%._~-]+( [0-9a-f]{16}:[0-9]{1,19}:[A-Za-z0-9%._~-]+){0,127}$",
         ),
         "BalsaLeasedKeys": one(
             "Balsa-Leased-Keys",
             "The value of `BALSA_LEASED_KEYS`, which `balsa register` sets for its command: percent-encoded keys, separated by \
              spaces. A put of such a key keeps its lease, or fails with `lease_not_found` if the key has none.",
-            "^[A-Za-z0-9%._~-]+( [A-Za-z0-9%._~-]+){0,15}$",
+            "^[A-Za-z0-9%._~-]+( [A-Za-z0-9%._~-]+){0,127}$",
         ),
         "BalsaTimeoutMs": one(
             "Balsa-Timeout-Ms",

@@ -45,7 +45,7 @@ pub(super) struct Registration<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+pub(super) enum State {
     Registered,
     /// Somebody else has written the key.
     Displaced,
@@ -123,7 +123,8 @@ impl<'a> Registration<'a> {
         sleep_until(started + pause).await;
     }
 
-    async fn update(&mut self, is_wanted: bool) -> Result<State, CliError> {
+    /// Writes or deletes the key, once. Cancel-safe.
+    pub(super) async fn update(&mut self, is_wanted: bool) -> Result<State, CliError> {
         // The predecessor is noted before the check passes, because a successor may be quicker.
         if self.first_revision.is_none() {
             self.first_revision = Some(self.read().await?.map_or(0, |item| item.revision));

@@ -1,11 +1,12 @@
 //! The record of the clusters from which a synced file or directory has had its keys.
 
+use crate::atomic_file::resolve_symlinks;
 use crate::cli::args::SyncArgs;
 use crate::cli::error::CliError;
 use crate::cli::files::synced_directory::{self, Directory};
 use crate::cli::files::trial::record_of;
 use crate::cli::requests::identity;
-use crate::lineage::{Lineage, keep_replaced};
+use crate::lineage::Lineage;
 use crate::{AtomicFile, Client};
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -31,7 +32,8 @@ impl<'a> Origin<'a> {
         let path = if args.is_directory() {
             synced_directory::cluster_record(&args.file)
         } else {
-            record_of(&args.file, EXTENSION)
+            let target = resolve_symlinks(&args.file).unwrap_or_else(|_| args.file.clone());
+            record_of(&target, EXTENSION)
         };
 
         // The record of a deleted file protects nothing.
@@ -61,7 +63,9 @@ impl<'a> Origin<'a> {
             (Some(old), Some(directory)) => Some(directory.save_all(old)?),
             (Some(old), None) => {
                 let copy = record_of(&self.args.file, old);
-                keep_replaced(&self.args.file, &copy)?;
+                if !copy.exists() {
+                    std::fs::copy(&self.args.file, &copy)?;
+                }
                 Some(copy)
             }
         };
