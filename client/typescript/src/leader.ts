@@ -1,6 +1,6 @@
 /** The leader loop: campaigns, works while it leads, and campaigns again after a loss. */
 
-import { LeaseLost, LockLost, OutcomeUnknown, Unavailable, hasCode } from './errors.js';
+import { ClusterChanged, LeaseLost, LockLost, OutcomeUnknown, Unavailable, hasCode } from './errors.js';
 import type { Lock } from './locks.js';
 import { Resource } from './resource.js';
 import { Retries } from './retries.js';
@@ -33,7 +33,9 @@ export class Candidate extends Resource {
           lock.signal.throwIfAborted();
           return result;
         } catch (error) {
+          // An empty replacement of the cluster is an outage, which a restore ends.
           const isOutage =
+            (error instanceof ClusterChanged && lock.transport.lineage.current !== undefined) ||
             [Unavailable, OutcomeUnknown, LockLost, LeaseLost].some(kind => error instanceof kind) ||
             hasCode(error, 'storage_full');
           if (!lock.isLost && !isOutage) throw error;

@@ -298,6 +298,15 @@ async def a_restore(lab, drivers, _):
     await write_mirrored(lab, drivers, {"b": 3})
     await mirrors_show(drivers, {"b": 3, "z": 1})
 
+    async def campaigns_again(driver):
+        await driver("delete", "led-terms")
+        holder = (await lab.admin("GET", f"/v1/locks/{driver.prefix}led")).json()["holder"]
+        if holder:
+            await lab.admin("DELETE", f"/v1/locks/{driver.prefix}led?token={holder['token']}")
+        await eventually("a term in the restored cluster", lambda: driver("get", "led-terms"))
+
+    await each([driver for driver in drivers if driver.name != "rust"], campaigns_again)
+
 
 async def endpoints_of_two_clusters(lab, drivers, _):
     """A client stays with its cluster, and a new one refuses to choose."""

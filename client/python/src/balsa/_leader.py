@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from ._errors import BalsaError, LeaseLost, LockLost, OutcomeUnknown, Unavailable
+from ._errors import BalsaError, ClusterChanged, LeaseLost, LockLost, OutcomeUnknown, Unavailable
 from ._leases import Lease
 from ._locks import Lock, new_lock
 from ._resource import Resource
@@ -47,7 +47,9 @@ class Candidate(Resource):
                         break
                     if isinstance(self._expiry, Lease) and self._expiry.is_lost:
                         raise LeaseLost(f"the lease of the campaign for {self._name!r} was lost", "lease_not_found") from error
-                    if not (_is_temporary(error) or (lock.token and lock.is_lost)):
+                    # An empty replacement of the cluster is an outage, which a restore ends.
+                    is_replaced = isinstance(error, ClusterChanged) and self._transport.lineage.current is not None
+                    if not (is_replaced or _is_temporary(error) or (lock.token and lock.is_lost)):
                         raise
                     self._retries.failed(error)
                 finally:
