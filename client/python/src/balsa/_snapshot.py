@@ -1,7 +1,7 @@
 """Immutable states of a mirror. Each shares most of its memory with the one before, so that a change copies little."""
 
-import itertools
 import contextlib
+import itertools
 import marshal
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
