@@ -60,7 +60,6 @@ impl Connector {
     }
 
     /// Returns how many addresses the last DNS lookup of the host found.
-    #[cfg(feature = "failover")]
     pub(crate) fn address_count(&self) -> usize {
         self.dns.address_count(&self.host)
     }

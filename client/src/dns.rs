@@ -94,7 +94,6 @@ impl Dns {
     }
 
     /// Returns how many addresses the last successful lookup of `host` found.
-    #[cfg(feature = "failover")]
     pub(crate) fn address_count(&self, host: &str) -> usize {
         self.hosts().get(host).map_or(0, |known| known.addresses.len())
     }

@@ -348,7 +348,8 @@ fn describe_fences(fences: &[command::Fence]) -> String {
     };
     let locks: Vec<String> = fences.iter().map(describe).collect();
     format!(
-        "this program was started under the lock {}, which is no longer held; unset {FENCES_VARIABLE} to write without it",
+        "this write needs the lock {}, which is no longer held; a process that outlives its `balsa lock` on purpose \
+         must unset {FENCES_VARIABLE}",
         locks.join(" and ")
     )
 }
