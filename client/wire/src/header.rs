@@ -39,6 +39,8 @@ pub const OWNER_BYTES_MAX: usize = 256;
 pub const FENCES: &str = "balsa-fences";
 /// The percent-encoded keys, separated by spaces, that a write must not make permanent.
 pub const LEASED_KEYS: &str = "balsa-leased-keys";
+/// The header with which a write's JSON strings stay plain text where they replace plain text.
+pub const KEEP_TEXT: &str = "balsa-keep-text";
 /// The variables that `balsa lock`, `elect` and `register` set for their command, each with the header in which
 /// a client sends it.
 pub const INHERITED: [(&str, &str); 2] = [(FENCES_VARIABLE, FENCES), (LEASED_KEYS_VARIABLE, LEASED_KEYS)];

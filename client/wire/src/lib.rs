@@ -48,6 +48,7 @@ pub mod issuers;
 pub mod kv;
 pub mod leases;
 pub mod percent;
+pub mod prefix_check;
 pub mod prefixes;
 pub mod principals;
 pub mod problem;

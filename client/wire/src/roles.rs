@@ -3,6 +3,7 @@
 
 use crate::access::{END_OF_KEY, PutRole, Right, Rule};
 use crate::issuers::{self, CLAIM_BYTES_MAX};
+use crate::prefix_check::PrefixMistake;
 use std::collections::BTreeMap;
 
 /// Maximum length of a user or role name, in bytes.
@@ -15,9 +16,28 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, PutRole>, String> {
     let roles: BTreeMap<String, PutRole> =
         serde_json::from_str(text).map_err(|error| format!("invalid JSON for roles: {error}"))?;
     for (name, role) in &roles {
-        check(name, role).map_err(|why| format!("in the role `{name}`, {why}"))?;
+        let checked = check(name, role).and_then(|()| check_prefixes(role));
+        checked.map_err(|why| format!("in the role `{name}`, {why}"))?;
     }
     Ok(roles)
+}
+
+/// Rejects the prefixes of a declared role that probably grant other keys than their author means. The empty prefix
+/// is the only way to declare a permission for all keys.
+fn check_prefixes(role: &PutRole) -> Result<(), String> {
+    let prefixes = role.allow.iter().map(|rule| rule.prefix.as_str());
+    let mut reasons = Vec::new();
+    for prefix in prefixes.filter(|prefix| !prefix.is_empty() && !prefix.ends_with(END_OF_KEY)) {
+        reasons.extend(PrefixMistake::all_in(prefix).into_iter().map(|mistake| mistake.describe(prefix)));
+    }
+
+    if reasons.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "{}. To grant such a prefix, use `balsa role put` instead of a declaration",
+        reasons.join(", and ")
+    ))
 }
 
 /// Validates a role. The error describes what is allowed.

@@ -323,6 +323,7 @@ fn to_put(request: PutRequest) -> Result<EtcdPut, EtcdError> {
         keep_value: request.ignore_value,
         keep_lease: request.ignore_lease,
         want_previous: request.prev_kv,
+        is_json: false,
     })
 }
 

@@ -46,6 +46,8 @@ impl FromRequestParts<RouteState> for RequestContext {
         }
         if !parts.method.is_safe() {
             context.holdings = super::holdings::parse(service, &parts.headers)?;
+            context.keeps_text =
+                parts.headers.get(balsa_wire::header::KEEP_TEXT).is_some_and(|value| value == "true");
         }
 
         let is_allowed_page = service.console().origins.allow(&parts.headers);

@@ -50,7 +50,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
 async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, HttpError> {
     let query = head.query(query::RANGE_GET)?;
     conditions::check_without_etag(&head.headers)?;
-    let span = interval_of(&query)?;
+    let span = interval_of(&query);
     let cursor = query.cursor.as_deref().map(parse_cursor).transpose()?;
     let limit = page_limit(&query)?;
     check_combination(&query)?;
@@ -109,9 +109,8 @@ async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, 
     Ok((Revision(revision), AppliedAge(age_ms), context.read_history(read).await?).into_response())
 }
 
-fn interval_of(query: &Query) -> Result<KeyInterval, HttpError> {
+fn interval_of(query: &Query) -> KeyInterval {
     KeyInterval::new(query.prefix.as_deref(), query.start.as_deref(), query.end.as_deref())
-        .ok_or(HttpError::Parameters("use either `prefix`, or `start` and `end`"))
 }
 
 fn parse_cursor(text: &str) -> Result<Cursor, HttpError> {
@@ -202,7 +201,7 @@ pub(super) async fn delete(
 ) -> Result<Response, HttpError> {
     let query = head.query(query::RANGE_DELETE)?;
     head.reject_conditions()?;
-    let span = interval_of(&query)?;
+    let span = interval_of(&query);
     if span.is_everything() != query.all {
         return Err(HttpError::Parameters(if query.all {
             "`all` is only for deleting every key; remove it, or the other parameters"
@@ -324,7 +323,13 @@ mod tests {
         assert_eq!(end(""), None);
         assert_eq!(end("\u{10ffff}").as_deref(), Some(&b"\xf4\x8f\xbf\xc0"[..]));
         assert!(KeyInterval::from_prefix("").is_everything());
-        assert_eq!(KeyInterval::new(Some("a"), Some("b"), None), None);
+    }
+
+    #[test]
+    fn bounds_narrow_a_prefix_and_never_widen_it() {
+        let within = |start, end| KeyInterval::new(Some("b/"), Some(start), Some(end));
+        assert_eq!(within("a", "c"), KeyInterval::from_prefix("b/"));
+        assert_eq!(within("b/1", "b/2"), KeyInterval::new(None, Some("b/1"), Some("b/2")));
     }
 
     #[test]

@@ -282,11 +282,8 @@ fn parse_operation(context: &RequestContext, op: Op) -> Result<TxnOpKind, Invali
         Op::Delete(delete) => TxnOpKind::Delete(parse_key(context, "/delete/key", &delete.key)?),
         Op::Put(put) => TxnOpKind::Put(parse_put(context, put)?),
         Op::Range(range) => {
-            let span =
+            let KeyInterval { start, end } =
                 KeyInterval::new(range.prefix.as_deref(), range.start.as_deref(), range.end.as_deref());
-            let Some(KeyInterval { start, end }) = span else {
-                return Err(invalid("/range", "use either `prefix`, or `start` and `end`"));
-            };
             let limit = range.limit.unwrap_or(TXN_RANGE_ITEMS_MAX);
             if !(1..=TXN_RANGE_ITEMS_MAX).contains(&limit) {
                 return Err(invalid("/range/limit", format!("it must be 1 to {TXN_RANGE_ITEMS_MAX}")));

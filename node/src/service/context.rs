@@ -51,6 +51,8 @@ pub(crate) struct RequestContext {
     pub(super) timeout: Duration,
     /// The locks and keys that the client's parent process holds, if the request names any.
     pub(crate) holdings: Option<Arc<Holdings>>,
+    /// Whether the request's JSON strings stay plain text where they replace plain text.
+    pub(crate) keeps_text: bool,
 }
 
 impl RequestContext {
@@ -62,6 +64,7 @@ impl RequestContext {
             caller: Caller::unauthenticated(),
             trace,
             holdings: None,
+            keeps_text: false,
         }
     }
 
@@ -193,6 +196,7 @@ impl RequestContext {
             trace,
             timeout: self.timeout,
             holdings: self.holdings.clone(),
+            keeps_text: self.keeps_text,
         }
     }
 
@@ -204,6 +208,7 @@ impl RequestContext {
             trace: Arc::clone(&self.trace),
             timeout: self.trace.started.elapsed() + self.timeout,
             holdings: self.holdings.clone(),
+            keeps_text: self.keeps_text,
         }
     }
 

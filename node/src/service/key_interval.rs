@@ -24,13 +24,12 @@ impl KeyInterval {
         KeyInterval { start: key.to_owned().into(), end: Some(format!("{key}\0").into()) }
     }
 
-    /// Returns the key range that the query parameters describe, or `None` if they conflict.
-    pub(crate) fn new(prefix: Option<&str>, start: Option<&str>, end: Option<&str>) -> Option<KeyInterval> {
-        if let Some(prefix) = prefix {
-            return (start.is_none() && end.is_none()).then(|| KeyInterval::from_prefix(prefix));
-        }
-        let start = Bytes::copy_from_slice(start.unwrap_or_default().as_bytes());
-        Some(KeyInterval { start, end: end.map(|end| Bytes::copy_from_slice(end.as_bytes())) })
+    /// Returns the keys that have the prefix, and are within the bounds.
+    pub(crate) fn new(prefix: Option<&str>, start: Option<&str>, end: Option<&str>) -> KeyInterval {
+        let bytes = |key: &str| Bytes::copy_from_slice(key.as_bytes());
+        let all = KeyInterval::from_prefix(prefix.unwrap_or_default());
+        let start = all.start.max(start.map(bytes).unwrap_or_default());
+        KeyInterval { start, end: all.end.into_iter().chain(end.map(bytes)).min() }
     }
 
     /// Returns the part of this key range that starts at `first`, its first existing key. The result is empty

@@ -56,6 +56,7 @@ mod stream_meter;
 mod table_space;
 mod telemetry;
 mod undo;
+mod value_types;
 mod watch;
 mod write;
 

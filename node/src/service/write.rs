@@ -109,6 +109,13 @@ impl RequestContext {
             None => Vec::new(),
         };
 
+        if self.keeps_text {
+            Box::pin(self.keep_text(&mut operation)).await?;
+        }
+        if let Operation::EtcdTxn(txn) = &mut operation {
+            self.mark_json(txn);
+        }
+
         if let Operation::AcquireLock(acquire) = &mut operation {
             self.limit_lock_wait(acquire);
         }
@@ -228,6 +235,7 @@ impl RequestContext {
             trace: Arc::clone(&self.trace),
             timeout: self.timeout,
             holdings: None,
+            keeps_text: false,
         };
         command.caller = caught_up.authorize_write(operation).await?;
         Ok(command.caller.is_some())

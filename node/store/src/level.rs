@@ -46,3 +46,7 @@ pub const DECLARED_ROLES_LEVEL: u32 = 10;
 /// The feature level from which a name has one holder in both APIs, a lock's holder key ends with the lock and
 /// replaces no permanent key, and any command can be fenced.
 pub const EXCLUSION_LEVEL: u32 = 10;
+
+/// The feature level from which a JSON value stays JSON through a put of the etcd API, and an increment gives its
+/// TTL to a counter that has none.
+pub const KEPT_KINDS_LEVEL: u32 = 10;

@@ -91,8 +91,8 @@ pub use format::periods::{HistorySize, Period};
 pub use format::rows::{ALL_KEYS, KeyRange};
 pub use format::stamps::{EXPIRY_AUTHOR, Stamp};
 pub use level::{
-    DECLARED_ROLES_LEVEL, EFFECTS_LEVEL, EXCLUSION_LEVEL, FEATURE_LEVEL, FIRST_LEVEL, OLDEST_LEVEL,
-    PREFIXES_LEVEL, SHARES_LEVEL, SIGNED_TOKENS_LEVEL, STAMPS_LEVEL,
+    DECLARED_ROLES_LEVEL, EFFECTS_LEVEL, EXCLUSION_LEVEL, FEATURE_LEVEL, FIRST_LEVEL, KEPT_KINDS_LEVEL,
+    OLDEST_LEVEL, PREFIXES_LEVEL, SHARES_LEVEL, SIGNED_TOKENS_LEVEL, STAMPS_LEVEL,
 };
 pub use mvcc::layers::Values;
 pub use position::{Position, Timeline};

@@ -181,6 +181,10 @@ pub struct EtcdPut {
     /// Whether the result includes the key's previous value.
     #[prost(bool, tag = "6")]
     pub want_previous: bool,
+    /// Whether the value is JSON, and so keeps the type of a JSON key. It is set only from
+    /// [`KEPT_KINDS_LEVEL`](crate::KEPT_KINDS_LEVEL) on.
+    #[prost(bool, tag = "7")]
+    pub is_json: bool,
 }
 
 /// Deletes keys.
@@ -445,6 +449,11 @@ impl EtcdTxn {
         each(&self.steps, visit);
     }
 
+    /// Calls `visit` for each put, in all branches.
+    pub fn each_put(&mut self, visit: &mut dyn FnMut(&mut EtcdPut)) {
+        each_put(&mut self.steps, visit);
+    }
+
     /// Returns whether any operation, in any branch, matches the predicate.
     pub(crate) fn any(&self, predicate: impl Fn(&EtcdOpKind) -> bool) -> bool {
         let mut found = false;
@@ -504,6 +513,19 @@ fn each<'a>(steps: &'a [EtcdOp], visit: &mut dyn FnMut(&'a EtcdOp)) {
         if let Some(EtcdOpKind::Choose(choice)) = &step.kind {
             each(&choice.then, visit);
             each(&choice.otherwise, visit);
+        }
+    }
+}
+
+fn each_put(steps: &mut [EtcdOp], visit: &mut dyn FnMut(&mut EtcdPut)) {
+    for step in steps {
+        match &mut step.kind {
+            Some(EtcdOpKind::Put(put)) => visit(put),
+            Some(EtcdOpKind::Choose(choice)) => {
+                each_put(&mut choice.then, visit);
+                each_put(&mut choice.otherwise, visit);
+            }
+            _ => {}
         }
     }
 }

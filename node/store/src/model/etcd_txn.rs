@@ -168,6 +168,11 @@ impl Executor<'_> {
                 new.value = before.value.clone();
                 new.content_type = before.content_type.clone();
             }
+            let stays_text =
+                before.value.starts_with(b"\"") && !matches!(put.value.first(), Some(b'"' | b'{' | b'['));
+            if put.is_json && !put.keep_value && before.content_type.is_none() && !stays_text {
+                new.content_type = None;
+            }
             if put.keep_lease {
                 new.lease = before.lease;
             }

@@ -30,7 +30,8 @@ impl Model {
             return rejected;
         }
 
-        let lease = if self.keys.contains_key(key) {
+        let was_reset = old.lease == 0 && self.feature_level >= crate::level::KEPT_KINDS_LEVEL;
+        let lease = if self.keys.contains_key(key) && !was_reset {
             old.lease
         } else {
             match self.lease_for_put(index, 0, *ttl_ms, caller) {

@@ -362,13 +362,19 @@ impl<'a> Executor<'a> {
     }
 
     fn put(&mut self, put: &EtcdPut) -> Result<EtcdPutDone, EtcdTxnError> {
-        let before = self.before.find(&put.key, Values::if_wanted(put.keep_value || put.want_previous))?;
+        // Over a JSON string, a number or a boolean stays text.
+        let may_be_text = put.is_json && !put.value.first().is_some_and(|first| b"\"{[".contains(first));
+        let values = Values::if_wanted(put.keep_value || put.want_previous || may_be_text);
+        let before = self.before.find(&put.key, values)?;
+        let stays_json =
+            |old: &Value| old.content_type.is_none() && !(may_be_text && old.value.starts_with(b"\""));
         self.has_changed = true;
         let revision = self.revision();
 
         // etcd's values are raw bytes. They get an empty content type, because `None` would stand for JSON.
         let (value, content_type) = match &before {
             Some(before) if put.keep_value => (before.value.clone(), before.content_type.clone()),
+            Some(before) if put.is_json && stays_json(before) => (put.value.clone(), None),
             _ => (put.value.clone(), Some(String::new())),
         };
         let lease = if put.keep_lease { before.as_ref().map_or(0, |before| before.lease) } else { put.lease };

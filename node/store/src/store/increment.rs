@@ -4,6 +4,7 @@ use super::Store;
 use crate::access::Identity;
 use crate::command::{CommandResult, Increment, Incremented, Put};
 use crate::error::StoreError;
+use crate::level::KEPT_KINDS_LEVEL;
 use crate::mvcc::layers::Values;
 
 impl Store {
@@ -20,14 +21,16 @@ impl Store {
             Err(rejected) => return Ok(CommandResult::NotACounter(rejected)),
         };
 
-        // Only a new counter gets the TTL. If each increment restarted it, a busy counter would never expire.
-        let exists = old.is_some();
+        // Only a counter without a lease gets the TTL. If each increment restarted it, a busy counter would never
+        // expire.
+        let takes_ttl = increment.ttl_ms != 0 && self.position.level() >= KEPT_KINDS_LEVEL;
+        let keep_lease = old.as_ref().is_some_and(|old| old.lease != 0 || !takes_ttl);
         let put = Put {
             key: increment.key.clone(),
             value: value.to_string().into(),
             content_type: old.and_then(|old| old.into_value().content_type),
-            keep_lease: exists,
-            ttl_ms: if exists { 0 } else { increment.ttl_ms },
+            keep_lease,
+            ttl_ms: if keep_lease { 0 } else { increment.ttl_ms },
             ..Put::default()
         };
         Ok(match self.put(index, &put, caller)? {

@@ -183,7 +183,8 @@ fn any_steps() -> impl Strategy<Value = EtcdTxn> {
     let flags = (prop::bool::weighted(0.2), prop::bool::weighted(0.2), any::<bool>());
     let put = (any_key(), any_value(), prop_oneof![3 => Just(0u64), 1 => 1u64..5], flags).prop_map(
         |(key, value, lease, (keep_value, keep_lease, want_previous))| {
-            EtcdOpKind::Put(EtcdPut { key, value, lease, keep_value, keep_lease, want_previous })
+            let is_json = value.len().is_multiple_of(2);
+            EtcdOpKind::Put(EtcdPut { key, value, lease, keep_value, keep_lease, want_previous, is_json })
         },
     );
     let delete = (any_span(), any::<bool>())
