@@ -141,7 +141,7 @@ export class Client implements AsyncDisposable {
   #isClosing = false;
 
   constructor(options: ConnectOptions) {
-    checkOptions('connect', 'connect', options, ['endpoints', 'context', 'token', 'tokenFile', 'ca', 'timeoutMs']);
+    checkOptions('connect', options, ['endpoints', 'context', 'token', 'tokenFile', 'ca', 'timeoutMs']);
     this.#transport = new Transport(new Settings(options));
   }
 
@@ -169,14 +169,14 @@ export class Client implements AsyncDisposable {
 
   /** Returns a key's value with its revision, now or as it was at `revision`. */
   async item<T = unknown>(key: string, options: ReadOptions = {}): Promise<Item<T> | undefined> {
-    checkOptions('get or item', 'read', options, ['revision', 'stale', 'signal']);
+    checkOptions('get or item', options, ['revision', 'stale', 'signal']);
     const reply = await this.#read(key, options);
     return reply && parseItem(reply.data as WireItem);
   }
 
   /** Returns an estimate of the time until a key expires, or `undefined` if the key does not exist or does not expire. */
   async ttlMs(key: string, options: CallOptions = {}): Promise<number | undefined> {
-    checkOptions('ttlMs', 'read', options, ['signal']);
+    checkOptions('ttlMs', options, ['signal']);
     const reply = await this.#read(key, { signal: options.signal });
     return (reply?.data as WireItem | undefined)?.ttl_ms;
   }
@@ -204,7 +204,7 @@ export class Client implements AsyncDisposable {
    * registered or is elected for keeps its lease.
    */
   async put(key: string, value: unknown, options: PutOptions = {}): Promise<number> {
-    checkOptions('put', 'strict', options, ['ifRevision', 'fence', 'signal', 'ttlMs', 'lease', 'contentType']);
+    checkOptions('put', options, ['ifRevision', 'fence', 'signal', 'ttlMs', 'lease', 'contentType']);
     const { ttlMs, lease, fence, contentType } = options;
     if (ttlMs !== undefined && (lease || fence))
       throw new TypeError('ttlMs cannot be combined with lease or fence; use a lease instead');
@@ -222,7 +222,7 @@ export class Client implements AsyncDisposable {
 
   /** Deletes a key, and returns whether it existed. */
   async delete(key: string, options: WriteOptions = {}): Promise<boolean> {
-    checkOptions('delete', 'strict', options, ['ifRevision', 'fence', 'signal']);
+    checkOptions('delete', options, ['ifRevision', 'fence', 'signal']);
     if (isSet(options.fence) || this.#transport.keyOwners.has(key))
       return (await this.#conditional(new Txn().delete(key), key, options)).results[0] === true;
     const call: Call = {
@@ -237,14 +237,14 @@ export class Client implements AsyncDisposable {
 
   /** Deletes the keys with a prefix, 1,000 in each revision, and returns their number. The timeout applies to each batch. */
   async deletePrefix(prefix: string, options: CallOptions = {}): Promise<number> {
-    checkOptions('deletePrefix', 'deleteRange', options, ['signal']);
+    checkOptions('deletePrefix', options, ['signal']);
     if (!prefix) throw new TypeError('the prefix is empty');
     return this.#deleteBatches({ prefix }, options.signal);
   }
 
   /** Deletes the keys from `start` up to but not including `end`, like `deletePrefix`. */
   async deleteRange(start: string, end: string, options: CallOptions = {}): Promise<number> {
-    checkOptions('deleteRange', 'strict', options, ['signal']);
+    checkOptions('deleteRange', options, ['signal']);
     // An object in place of `end` would become "[object Object]", which is a valid bound.
     if (typeof start !== 'string' || typeof end !== 'string') throw new TypeError('the start and the end must be strings');
     if (!start || !end) throw new TypeError('the start or the end of the range is empty');
@@ -277,7 +277,7 @@ export class Client implements AsyncDisposable {
 
   /** Adds to the integer in a key exactly once, and returns the result. A missing key counts as 0. The lease stays. */
   async increment(key: string, by = 1, options: IncrementOptions = {}): Promise<number> {
-    checkOptions('increment', 'strict', options, ['ttlMs', 'signal']);
+    checkOptions('increment', options, ['ttlMs', 'signal']);
     if (!Number.isSafeInteger(by)) throw new TypeError('the amount must be a safe integer');
 
     const { ttlMs, signal } = options;
@@ -296,7 +296,7 @@ export class Client implements AsyncDisposable {
    */
   // eslint-disable-next-line @typescript-eslint/no-explicit-any -- like `JSON.parse`, so that `n => (n ?? 0) + 1` compiles
   async update<T = any>(key: string, change: (value: T | undefined) => T | Promise<T>, options: FenceOptions = {}): Promise<T> {
-    checkOptions('update', 'write', options, ['fence', 'signal']);
+    checkOptions('update', options, ['fence', 'signal']);
     const { fence, signal } = options;
     const { timeoutMs, updateTimeoutMs } = this.#transport.settings;
     const deadline = performance.now() + updateTimeoutMs;
@@ -325,7 +325,7 @@ export class Client implements AsyncDisposable {
 
   /** Runs a transaction. A condition that does not hold is not an error: check `succeeded`. A lost `fence` throws `LockLost`. */
   async txn(txn: Txn, options: FenceOptions = {}): Promise<TxnResult> {
-    checkOptions('txn', 'write', options, ['fence', 'signal']);
+    checkOptions('txn', options, ['fence', 'signal']);
     const { fence, signal } = options;
     const owners = this.#transport.keyOwners;
     const request = isSet(fence) ? txn.fenced(fence) : txn;
@@ -344,8 +344,8 @@ export class Client implements AsyncDisposable {
 
   /** Watches the keys with a prefix, or one key, from now on or after a revision. */
   async watch<T = unknown>(keys: string | { key: string }, options: WatchOptions = {}): Promise<Watch<T>> {
-    checkOptions('watch', 'read', options, ['after', 'previous', 'signal']);
-    if (typeof keys !== 'string') checkOptions('the first argument of watch', 'read', keys, ['key']);
+    checkOptions('watch', options, ['after', 'previous', 'signal']);
+    if (typeof keys !== 'string') checkOptions('the first argument of watch', keys, ['key']);
     const watched = typeof keys === 'string' ? { prefix: keys } : { key: keys.key };
     const query = { ...watched, prev: options.previous ? 'true' : undefined };
     return this.#open(new Watch<T>(this.#transport, query, options.after), options.signal);
@@ -353,14 +353,14 @@ export class Client implements AsyncDisposable {
 
   /** Reads the keys with a prefix, and keeps them current in the background. */
   async mirror<T = unknown>(prefix: string, options: CallOptions & MirrorOptions<T> = {}): Promise<Mirror<T>> {
-    checkOptions('mirror', 'read', options, ['fallback', 'cacheFile', 'signal']);
+    checkOptions('mirror', options, ['fallback', 'cacheFile', 'signal']);
     if (typeof prefix !== 'string') throw new TypeError('the prefix must be a string');
     return this.#open(new Mirror<T>(this.#transport, prefix, options), options.signal);
   }
 
   /** Grants a lease, and renews it in the background. Keys, registrations, locks and elections can share it. */
   async lease(options: LeaseOptions = {}): Promise<Lease> {
-    checkOptions('lease', 'hold', options, ['ttlMs', 'signal']);
+    checkOptions('lease', options, ['ttlMs', 'signal']);
     return this.#open(new Lease(this.#transport, options.ttlMs ?? TTL_MS), options.signal);
   }
 
@@ -369,7 +369,7 @@ export class Client implements AsyncDisposable {
    * key exists without a lease.
    */
   async register(key: string, value: unknown, options: HoldOptions = {}): Promise<Registration> {
-    checkOptions('register', 'write', options, ['ttlMs', 'lease', 'signal']);
+    checkOptions('register', options, ['ttlMs', 'lease', 'signal']);
     const registration = new Registration(this.#transport, key, value, this.#expiry(options), {
       read: signal => this.item(key, { signal }),
       write: (current, conditions, lease) => this.#put(key, current, conditions, { lease: lease.id }),
@@ -379,13 +379,13 @@ export class Client implements AsyncDisposable {
 
   /** Acquires a lock, in order of arrival. `signal` cancels only the wait, because the caller may still be using the lock. */
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
-    checkOptions('lock', 'hold', options, ['ttlMs', 'lease', 'waitMs', 'signal']);
+    checkOptions('lock', options, ['ttlMs', 'lease', 'waitMs', 'signal']);
     return this.#open(this.#newLock(name, options), options.signal);
   }
 
   /** Returns the holder of a lock or the leader of an election, or `undefined` if there is none. */
   async holder(name: string, options: CallOptions = {}): Promise<Holder | undefined> {
-    checkOptions('holder', 'read', options, ['signal']);
+    checkOptions('holder', options, ['signal']);
     const call: Call = { kind: 'read', method: 'GET', path: pathOf('locks', name), signal: options.signal };
     const { holder } = await this.#transport.json<{ holder: Holder | null }>(call);
     return holder ? { token: holder.token, owner: holder.owner } : undefined;
@@ -396,7 +396,7 @@ export class Client implements AsyncDisposable {
    * exists without a lease.
    */
   async elect(name: string, value: unknown, options: LockOptions = {}): Promise<Lock> {
-    checkOptions('elect', 'write', options, ['ttlMs', 'lease', 'waitMs', 'signal']);
+    checkOptions('elect', options, ['ttlMs', 'lease', 'waitMs', 'signal']);
     return this.#open(this.#election(name, value, options), options.signal);
   }
 
@@ -411,7 +411,7 @@ export class Client implements AsyncDisposable {
     work: (lock: Lock) => T | Promise<T>,
     options: HoldOptions = {},
   ): Promise<T | undefined> {
-    checkOptions('lead', 'strict', options, ['ttlMs', 'lease', 'signal']);
+    checkOptions('lead', options, ['ttlMs', 'lease', 'signal']);
     const candidate = new Candidate(name, retries => this.#election(name, value, options, retries));
     this.#own(candidate, options.signal);
     return candidate.run(work);
@@ -540,7 +540,7 @@ function rangeRequest(
 ): Pick<Call, 'query' | 'signal'> & { limit: number | undefined } {
   if (keys == null) throw new TypeError('give a prefix or a range');
   const bounds: KeysOptions = typeof keys === 'string' ? { prefix: keys } : keys;
-  checkOptions(call, 'read', { ...options, ...bounds }, [...known]);
+  checkOptions(call, { ...options, ...bounds }, [...known]);
 
   // Spreading `bounds` would lose its inherited properties, such as the getters of a class.
   const option = <Name extends keyof KeysOptions>(name: Name) =>

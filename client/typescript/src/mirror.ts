@@ -114,7 +114,7 @@ export class Mirror<T = unknown> extends Resource implements Iterable<[string, T
 
   /** Yields all keys, and then those that were set or deleted since the previous set. Ends when the mirror is closed. */
   changes(options: ChangesOptions = {}): AsyncGenerator<Set<string>, void> {
-    checkOptions('changes', 'read', options, ['timeoutMs', 'signal']);
+    checkOptions('changes', options, ['timeoutMs', 'signal']);
     return this.#changes(options);
   }
 

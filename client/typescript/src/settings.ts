@@ -52,6 +52,7 @@ export class Settings {
       throw new SettingsError('timeoutMs must be above 0 and at most 540000');
     const name = options.context ?? variable('BALSA_CONTEXT');
     const given = options.endpoints ?? endpointsVariable(name);
+    checkChoiceOfCluster(Boolean(name ?? given));
     const saved = name || !given ? readContext(name) : {};
     this.endpoints = urlsOf(given ?? saved.endpoints ?? 'http://127.0.0.1:3000');
     if (new Set(this.endpoints.map(url => url.split(':')[0])).size !== 1) {
@@ -106,6 +107,14 @@ export class Settings {
 export const protectsTokens = (endpoint: string): boolean =>
   /^https:|^http:\/\/(localhost|127(\.\d+){3}|\[::1\])([:/]|$)/.test(endpoint);
 
+/** Throws if a variable that was meant to choose the cluster is empty or misnamed, so that a default would apply. */
+function checkChoiceOfCluster(isChosen: boolean): void {
+  for (const name of ['BALSA_EXPECTED_CLUSTER', ...(isChosen ? [] : ['BALSA_ENDPOINTS', 'BALSA_CONTEXT'])])
+    if (name in process.env && !variable(name)) throw new SettingsError(`${name} is set but empty; give it a value, or unset it`);
+  for (const name of isChosen ? [] : ['ENDPOINT', 'ADDR', 'ADDRESS', 'HOST', 'SERVER', 'URL', 'URLS'])
+    if (variable(`BALSA_${name}`)) throw new SettingsError(`BALSA_${name} has no effect; set BALSA_ENDPOINTS instead`);
+}
+
 /** Ignores the endpoints that a parent command such as `balsa lock` has set, if another context than the parent's is named. */
 function endpointsVariable(context: string | undefined): string | undefined {
   const endpoints = variable('BALSA_ENDPOINTS');
@@ -146,13 +155,14 @@ const unquoted = (text: string): string => text.trim().replace(/^["']+|["']+$/g,
 const variable = (name: string): string | undefined => unquoted(process.env[name] ?? '') || undefined;
 const podSecret = (name: string): string | undefined => [join(POD_SECRETS, name)].find(file => existsSync(file));
 
-/** Reads a file as editors and PowerShell save it. The error omits the path, which may be a misplaced secret. */
+/** Reads UTF-8, with or without a byte order mark. The error omits the path, which may be a misplaced secret. */
 function readText(file: string, what: string): string {
   try {
-    const data = readFileSync(file);
-    return new TextDecoder(data[0] === 0xff ? 'utf-16le' : data[0] === 0xfe ? 'utf-16be' : 'utf-8').decode(data).trim();
+    return new TextDecoder('utf-8', { fatal: true }).decode(readFileSync(file)).trim();
   } catch (error) {
-    throw new SettingsError(`cannot read ${what}: ${(error as NodeJS.ErrnoException).code}`);
+    const { code } = error as NodeJS.ErrnoException;
+    const cause = code === 'ERR_ENCODING_INVALID_ENCODED_DATA' ? 'it is not UTF-8; save it in that encoding' : code;
+    throw new SettingsError(`cannot read ${what}: ${cause}`);
   }
 }
 

@@ -341,6 +341,7 @@ export class Transport {
   ): Promise<Reply> {
     for (const [name, value] of call.method === 'GET' ? [] : Object.entries(this.settings.inherited))
       headers[name] = `${value} ${call.headers?.[name] ?? ''}`.trim();
+    if (call.method !== 'GET') headers['balsa-keep-text'] = 'true';
     if (token && protectsTokens(endpoint)) headers.authorization = `Bearer ${token}`;
     // The node's own timeout comes first, so that its response states the outcome.
     if (limit >= 1_200 && call.kind !== 'wait') headers['balsa-timeout-ms'] = String(Math.round(limit - 200));

@@ -39,7 +39,7 @@ export class Txn {
   #branch: 'then' | 'else' = 'then';
 
   constructor(options: Record<string, never> = {}) {
-    checkOptions('Txn', 'write', options, []);
+    checkOptions('Txn', options, []);
   }
 
   /** Requires that the key was last changed at this revision. 0 requires that it does not exist. */
@@ -83,7 +83,7 @@ export class Txn {
     value: unknown,
     options: { contentType?: string | undefined; lease?: Lease | number | bigint | undefined } = {},
   ): this {
-    checkOptions('Txn.put', 'write', options, ['contentType', 'lease']);
+    checkOptions('Txn.put', options, ['contentType', 'lease']);
     const raw = rawValue(value, options.contentType);
     const lease = typeof options.lease === 'bigint' ? exactInteger(options.lease) : leaseId(options.lease);
     const content = raw
@@ -93,7 +93,7 @@ export class Txn {
   }
 
   delete(key: string, options: Record<string, never> = {}): this {
-    checkOptions('Txn.delete', 'write', options, []);
+    checkOptions('Txn.delete', options, []);
     return this.#add(this.#branch, { delete: { key } });
   }
 

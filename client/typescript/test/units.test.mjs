@@ -70,9 +70,12 @@ test('update keeps a lease whose ID is above 2^53', async context => {
   assert.match(requests[1].body, /"lease":7587869725412345679}/);
 });
 
-test('no write ignores what looks like a guard', async context => {
+test('every call rejects an unknown option', async context => {
   const { db, requests } = await scripted(context);
-  const writes = [
+  const calls = [
+    options => db.get('a', options),
+    options => db.range('a', options),
+    options => db.lock('a', options),
     options => db.put('a', 1, options),
     options => db.delete('a', options),
     options => db.deletePrefix('a', options),
@@ -83,42 +86,26 @@ test('no write ignores what looks like a guard', async context => {
     async options => new Txn().put('a', 1, options),
     async options => new Txn().delete('a', options),
   ];
-  for (const name of [
-    'fense',
-    'fnece',
-    'Fence',
-    'fencingToken',
-    'lock',
-    'if_revision',
-    'ifRev',
-    'revison',
-    'dryRun',
-    'endpoints',
-  ]) {
-    for (const write of writes) await assert.rejects(write({ [name]: 1 }), TypeError, `${name} in ${write}`);
-  }
+  for (const name of ['at', 'if_revision', 'retries'])
+    for (const call of calls) await assert.rejects(call({ [name]: 1 }), TypeError, `${name} in ${call}`);
+  await assert.rejects(
+    db.update('a', () => 1, { ttlMs: 1 }),
+    TypeError,
+  );
+  assert.throws(() => connect({ url: 'a', retries: 3 }), /no option "url", "retries"/);
+  assert.doesNotThrow(() => new Txn().put('a', 1, { unset: undefined }));
   for (const fence of [0, 7, Promise.resolve()]) await assert.rejects(db.put('a', 1, { fence }), TypeError);
   assert.deepEqual(requests, []);
 });
 
-test('connect rejects what looks like the choice of a cluster, and warns about the rest', async () => {
-  for (const name of [
-    'endpoint',
-    'endPoints',
-    'enpoints',
-    'url',
-    'hosts',
-    'adress',
-    'serverUrl',
-    'dsn',
-    'contxt',
-    'expectedCluster',
-    'token_file',
-  ]) {
-    assert.throws(() => connect({ [name]: 'a' }), SettingsError, name);
+test('a variable that was meant to choose the cluster is not ignored', context => {
+  const saved = process.env;
+  context.after(() => (process.env = saved));
+  for (const variables of [{ BALSA_ENDPOINT: 'a:1' }, { BALSA_ENDPOINTS: '' }, { BALSA_CONTEXT: ' ' }]) {
+    process.env = variables;
+    assert.throws(() => connect(), SettingsError);
+    assert.doesNotThrow(() => connect('127.0.0.1:1'));
   }
-  connect({ endpoints: '127.0.0.1:1', retries: 3 });
-  assert.match((await once(process, 'warning'))[0].message, /"retries"/);
 });
 
 test('import and require give the same classes', () => {
@@ -149,47 +136,6 @@ test('range honours an inherited prefix', async context => {
   const { db, requests } = await scripted(context, { revision: 3 });
   await db.range(Object.create({ prefix: 'jobs' }));
   assert.match(requests[0].url, /prefix=jobs/);
-});
-
-test("connect accepts an application's own settings", () => {
-  for (const options of [
-    { port: 8080 },
-    { port: '8080' },
-    { host: '0.0.0.0', databaseUrl: 'postgres://db:5432/shop', hookUrl: 'https://chat.example/hook' },
-    { databaseUrl: 'a', redisHost: 'a', s3Endpoint: 'a' },
-    { mode: 'a', content: 'a', urlPrefix: '/a' },
-    { cluster: true, url: null },
-    { endpoints: '127.0.0.1:1', endpoint: '/health' },
-    { token: 'a', tokenPath: 'a' },
-  ])
-    assert.doesNotThrow(() => connect(options), JSON.stringify(options));
-});
-
-test('connect rejects an unknown option that holds endpoints', () => {
-  for (const options of [{ prodUrl: 'http://127.0.0.1:1' }, { storeEndpoints: ['127.0.0.1:1'] }]) {
-    assert.throws(() => connect(options), /has no option/);
-  }
-});
-
-test('a write accepts options that guard nothing', () => {
-  const item = { key: 'a', value: 1, revision: 2, createRevision: 1, version: 2, lease: 7 };
-  for (const options of [
-    item,
-    false,
-    { dryRun: false, lock: null, overwrite: true },
-    { clock: 1, header: 'a', createdBy: 'a', lockTimeout: 1 },
-    { start: 1, limit: 1, version: '1.2' },
-  ])
-    assert.doesNotThrow(() => new Txn().put('a', 1, options), JSON.stringify(options));
-});
-
-test('a guard is rejected even if it resembles a harmless option', async context => {
-  const { db } = await scripted(context);
-  for (const options of [{ overwrite: false }, { prevExist: false }, { ifValue: null }, { revision: 0 }, { version: 2 }]) {
-    assert.throws(() => new Txn().put('a', 1, options), TypeError);
-  }
-  await assert.rejects(db.deletePrefix('a', { limit: 1 }), TypeError);
-  await assert.rejects(db.put('a', 1, { ttl: 1 }), TypeError);
 });
 
 test('false stands for no fence and no lease', async context => {

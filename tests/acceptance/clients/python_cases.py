@@ -55,6 +55,18 @@ class Cases(unittest.TestCase):
             self.assertRaises(balsa.ClusterChanged, other.mirror, "elsewhere")
         self.assertIsNone(self.db.get("elsewhere"))
 
+    def test_a_variable_that_was_meant_to_choose_the_cluster_is_not_ignored(self):
+        for variables in ({"BALSA_ENDPOINT": "a:1"}, {"BALSA_ENDPOINTS": ""}, {"BALSA_CONTEXT": " "}):
+            with unittest.mock.patch.dict(os.environ, variables, clear=True):
+                self.assertRaises(balsa.SettingsError, balsa.connect)
+                balsa.connect("127.0.0.1:1").close()
+
+    def test_a_string_keeps_plain_text_plain(self):
+        self.db.put("plain", "red", content_type="")
+        for write in (self.db.put, lambda *put: self.db.txn(balsa.Txn().put(*put))):
+            write("plain", "blue")
+            self.assertEqual((self.db.get("plain"), self.db.item("plain").content_type), ("blue", ""))
+
     def test_a_forked_child_follows_mirrors_and_leaves_locks_alone(self):
         config, lock = self.db.mirror("forked/"), self.db.lock("forked", ttl=30)
         if os.fork() == 0:

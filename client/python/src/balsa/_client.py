@@ -224,7 +224,7 @@ class AsyncClient(Owner):
     async def increment(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
         """Adds to the integer in a key exactly once, and returns the result. A missing key counts as 0.
 
-        If this call creates the key, the key is deleted after `ttl`. An existing key keeps its lease.
+        With `ttl`, a key that does not expire yet is deleted after that time. Any other keeps its lease.
         """
         query = {"by": str(by)}
         if ttl is not None:

@@ -18,6 +18,7 @@ FilePath = str | os.PathLike[str]
 _TIMEOUT_SECONDS = 10
 _POD_SECRETS = Path("/var/run/secrets/balsa")
 _TOKEN_REREAD_SECONDS = 10
+_NAMES_FOR_ENDPOINTS = [f"BALSA_{name}" for name in ("ENDPOINT", "ADDR", "ADDRESS", "HOST", "SERVER", "URL", "URLS")]
 _INHERITED = {"balsa-fences": "BALSA_FENCES", "balsa-leased-keys": "BALSA_LEASED_KEYS"}
 
 
@@ -96,6 +97,7 @@ def resolve(
         raise SettingsError("the timeout must be above 0 and at most 540 seconds")
     context = context or _variable("BALSA_CONTEXT")
     endpoints = endpoints or _endpoints_variable(context)
+    _check_choice_of_cluster(is_chosen=bool(context or endpoints))
     saved = _context(context) if context or not endpoints else {}
     endpoints = endpoints or saved.get("endpoints") or "http://127.0.0.1:3000"
     urls = _urls(endpoints)
@@ -121,6 +123,16 @@ def protects_tokens(endpoint: str) -> bool:
         return url.scheme == "https" or url.host == "localhost" or ipaddress.ip_address(url.host).is_loopback
     except ValueError:
         return False
+
+
+def _check_choice_of_cluster(*, is_chosen: bool) -> None:
+    """Raises if a variable that was meant to choose the cluster is empty or misnamed, so that a default would apply."""
+    for name in ["BALSA_EXPECTED_CLUSTER", *([] if is_chosen else ["BALSA_ENDPOINTS", "BALSA_CONTEXT"])]:
+        if name in os.environ and not _variable(name):
+            raise SettingsError(f"{name} is set but empty; give it a value, or unset it")
+    for name in () if is_chosen else _NAMES_FOR_ENDPOINTS:
+        if _variable(name):
+            raise SettingsError(f"{name} has no effect; set BALSA_ENDPOINTS instead")
 
 
 def _endpoints_variable(context: str | None) -> str | None:
@@ -171,10 +183,11 @@ def _pod_secret(name: str) -> Path | None:
 def _read_text(file: Path, what: str) -> str:
     """Reads a file as editors and PowerShell save it. The error omits the path, which may be a misplaced secret."""
     try:
-        data = file.read_bytes()
+        return file.read_text("utf-8-sig").strip()
     except OSError as error:
         raise SettingsError(f"cannot read {what}: {error.strerror}") from None
-    return data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "replace").strip()
+    except UnicodeDecodeError:
+        raise SettingsError(f"cannot read {what}: it is not UTF-8; save it in that encoding") from None
 
 
 def _checked_token(text: str | None) -> str | None:

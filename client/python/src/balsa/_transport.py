@@ -349,6 +349,7 @@ class Transport:
     async def _request(self, endpoint: str, call: Call, token: str | None, limit: float, more: dict[str, str]) -> httpx.Response:
         headers, query = dict(call.headers), {**(call.query or {}), **more}
         if call.method != "GET":
+            headers["balsa-keep-text"] = "true"
             headers |= {name: f"{value} {headers.get(name, '')}".strip() for name, value in self.settings.inherited.items()}
         if token and self._gets_token[endpoint]:
             headers["authorization"] = f"Bearer {token}"
