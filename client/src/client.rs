@@ -55,6 +55,7 @@ pub struct Builder {
     token: Option<String>,
     token_file: Option<PathBuf>,
     is_anonymous: bool,
+    keeps_plain_text: bool,
     expected_cluster: Option<String>,
     /// Whether the client is for another cluster than the process's own, whose ID and context's token
     /// therefore do not apply.
@@ -112,6 +113,13 @@ impl Builder {
         self
     }
 
+    /// Sets whether a string stays plain text where it replaces plain text, as written through the etcd API.
+    /// That is the default. Otherwise, it becomes a JSON string, which etcd's clients read with quotes.
+    pub fn keep_plain_text(mut self, keeps: bool) -> Builder {
+        self.keeps_plain_text = keeps;
+        self
+    }
+
     /// Makes every request fail at any cluster but the one with this ID. The default is the variable
     /// `BALSA_EXPECTED_CLUSTER`. Without either, the client stays with the first cluster that it reaches, and
     /// follows one that was restored or recovered from it.
@@ -159,6 +167,9 @@ impl Builder {
             (None, None) => set_variable("BALSA_EXPECTED_CLUSTER").map(ExpectedCluster::new),
         };
         transport.binding = expected.map(Binding::Expected).unwrap_or_default();
+        if self.keeps_plain_text {
+            transport.write_headers.push((balsa_wire::header::KEEP_TEXT, "true".to_owned()));
+        }
 
         Ok(Client { transport: Arc::new(transport), timeout: self.timeout })
     }
@@ -226,6 +237,7 @@ impl Client {
             token: None,
             token_file: None,
             is_anonymous: false,
+            keeps_plain_text: true,
             expected_cluster: None,
             is_for_other_cluster: false,
         }

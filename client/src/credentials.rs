@@ -194,16 +194,6 @@ fn ca_in(given: Option<String>) -> Result<TrustRoots, SetupError> {
     Ok(TrustRoots { certificates, file: Some(file) })
 }
 
-/// Returns whether `BALSA_TOKEN` hides a different token in `BALSA_TOKEN_FILE`.
-#[cfg(feature = "cli")]
-pub(crate) fn is_token_file_ignored() -> bool {
-    let both = set_variable("BALSA_TOKEN").zip(set_variable("BALSA_TOKEN_FILE"));
-    both.is_some_and(|(token, file)| {
-        // Reading a pipe could block, or consume the command's input.
-        !Path::new(&file).is_file() || !token_in(file.as_ref()).is_ok_and(|other| other == token.trim())
-    })
-}
-
 /// Returns the value of a variable, unless it is unset or empty.
 pub(crate) fn set_variable(name: &str) -> Option<String> {
     env::var(name).ok().map(|text| bare(&text).to_owned()).filter(|text| !text.is_empty())

@@ -109,8 +109,8 @@ pub(crate) struct Transport {
     waiting_session: OpenSession,
     attempt_timeout: Duration,
     pub(crate) binding: Binding,
-    /// The headers that name the locks and keys of a parent command such as `balsa lock`.
-    inherited: Vec<(&'static str, String)>,
+    /// The headers of every write. Some name the locks and keys of a parent command such as `balsa lock`.
+    pub(crate) write_headers: Vec<(&'static str, String)>,
 }
 
 /// A client session for deduplicating writes, opened on first use. The mutex is held while opening, so that
@@ -155,7 +155,7 @@ impl Transport {
             waiting_session: OpenSession::default(),
             attempt_timeout,
             binding: Binding::default(),
-            inherited: inherited.into_iter().flatten().collect(),
+            write_headers: inherited.into_iter().flatten().collect(),
         })
     }
 

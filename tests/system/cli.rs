@@ -8,6 +8,7 @@ mod every_command;
 mod holders;
 mod link;
 mod load;
+mod mistakes;
 mod prefixes;
 mod privacy;
 mod replaced_cluster;

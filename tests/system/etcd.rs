@@ -50,7 +50,7 @@ async fn an_export_rejects_keys_that_it_would_rename() -> Outcome<()> {
     {
         call(&cluster, 0, "/v3/kv/put", &json!({"key": encode(key)})).await?.ensure_success("a put")?;
         let said = Command::new(binary::cli()?)
-            .args(["--endpoints", &endpoint, "export", prefix])
+            .args(["--endpoints", &endpoint, "export", prefix, "--allow", "open-prefix"])
             .output()
             .await
             .context("export")?;

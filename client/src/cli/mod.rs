@@ -77,9 +77,6 @@ pub async fn run(args: Args) -> ExitCode {
     if matches!(&args.command, Command::Backup(args) if commands::is_mixed_with_stderr(args)) {
         output.suppress_notes();
     }
-    for warning in args::WARNINGS.get().into_iter().flatten() {
-        output.note(&format!("warning: {}", output.escaped(warning)));
-    }
 
     // With JSON output, the response is the command's result, so it is always needed.
     let needs_no_response = args.command.needs_no_response() && args.output == args::Format::Text;

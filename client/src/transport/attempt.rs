@@ -145,8 +145,8 @@ impl Transport {
         {
             builder = builder.bearer_auth(token);
         }
-        let inherited = self.inherited.iter().filter(|_| request.method != Method::GET);
-        for (name, value) in request.headers.iter().chain(inherited) {
+        let of_writes = self.write_headers.iter().filter(|_| request.method != Method::GET);
+        for (name, value) in request.headers.iter().chain(of_writes) {
             builder = builder.header(*name, value.as_bytes());
         }
         Ok(builder.body(request.body.clone()))

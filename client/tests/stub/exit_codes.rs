@@ -24,11 +24,13 @@ async fn exit_codes_report_the_outcome_of_a_write() {
     let no_leader = Reply::problem(503, Code::NoLeader, Some(Outcome::NotApplied));
     let mut cases = JoinSet::new();
     for (reply, arguments, code) in [
-        (Reply::ok(r#"{"key":"a","revision":7}"#), "put a 1", 0),
-        (rejected, "put a 1 --if-absent", 1),
-        (no_leader.clone(), "put a 1", 1),
-        (Reply::Hang, "put a 1", 3),
-        (Reply::Half, "put a 1", 0),
+        (Reply::ok(r#"{"key":"a","revision":7}"#), "put a 1 --json", 0),
+        (rejected, "put a 1 --json --if-absent", 1),
+        (no_leader.clone(), "put a 1 --json", 1),
+        (Reply::Hang, "put a 1 --json", 3),
+        (Reply::Half, "put a 1 --json", 0),
+        // Without a type, the put waits for a read, and so is never sent.
+        (Reply::Hang, "put a 1", 1),
         // Commands such as `lease grant` need the response's contents, so a truncated response counts as an
         // unknown outcome.
         (Reply::Half, "lease grant 10s", 3),
@@ -36,7 +38,7 @@ async fn exit_codes_report_the_outcome_of_a_write() {
         (Reply::Half, "delete a", 0),
         (Reply::Half, "delete a b", 3),
         // A fenced write whose lock is lost also gets the status 200.
-        (Reply::Half, "put a 1 --fence l", 3),
+        (Reply::Half, "put a 1 --json --fence l", 3),
         (Reply::Half, "delete a --fence l", 3),
         (Reply::Half, r#"txn {"then":[]}"#, 3),
         (Reply::problem(404, Code::KeyNotFound, None), "get a", 1),
@@ -79,7 +81,7 @@ async fn a_command_whose_lock_is_lost_has_failed() {
 #[tokio::test]
 async fn a_write_that_times_out_names_the_missing_quorum_and_not_the_last_node() {
     let no_leader = Reply::problem(503, Code::NoLeader, Some(Outcome::NotApplied));
-    let done = balsa([no_leader, Reply::Hang], "put a 1").await;
+    let done = balsa([no_leader, Reply::Hang], "put a 1 --json").await;
     let said = String::from_utf8_lossy(&done.stderr);
     assert!(said.contains("no_leader") && !said.contains("no answer from"), "{said}");
 }

@@ -118,6 +118,11 @@ const FOREIGN_NAMES: [(&str, &str); 5] = [
     ("PORT", "LISTEN"),
 ];
 
+/// The variables that choose a client's cluster, without the prefix. The first applies whatever the endpoints are.
+const CHOOSING: [&str; 3] = ["EXPECTED_CLUSTER", "ENDPOINTS", "CONTEXT"];
+/// The names that other clients have for their endpoints.
+const NAMES_FOR_ENDPOINTS: [&str; 6] = ["ADDR", "ADDRESS", "HOST", "SERVER", "URL", "URLS"];
+
 /// Returns a warning that lists the unknown `BALSA_…` variables in the environment `variables`, or `None` if
 /// there are none.
 pub fn warning(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Option<String> {
@@ -135,6 +140,33 @@ pub fn warning(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Opt
 
     unknown.sort();
     (!unknown.is_empty()).then(|| format!("unknown environment variables: {}", unknown.join(", ")))
+}
+
+/// Fails if a client's variable that was meant to choose the cluster is empty or misspelled. If the client's cluster
+/// `is_chosen` in another way, only the variable for its ID matters.
+pub fn check_choice_of_cluster(
+    variables: impl IntoIterator<Item = (OsString, OsString)>,
+    is_chosen: bool,
+) -> Result<(), String> {
+    let relevant = if is_chosen { &CHOOSING[..1] } else { &CHOOSING[..] };
+    let mut mistakes = Vec::new();
+    for (name, value) in variables {
+        let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+        let Some(unprefixed) = name.strip_prefix(PREFIX) else { continue };
+
+        let is_meant = |known: &&&str| {
+            strsim::levenshtein(known, unprefixed) <= 2
+                || (**known == "ENDPOINTS" && NAMES_FOR_ENDPOINTS.contains(&unprefixed))
+        };
+        if relevant.contains(&unprefixed) && crate::address::endpoints(&value).next().is_none() {
+            mistakes.push(format!("{name} is set but empty; give it a value, or unset it"));
+        } else if let Some(meant) = relevant.iter().find(is_meant).filter(|_| is_unknown(&name, &value)) {
+            mistakes.push(format!("{name} has no effect; set {PREFIX}{meant} instead"));
+        }
+    }
+
+    mistakes.sort();
+    if mistakes.is_empty() { Ok(()) } else { Err(mistakes.join(", and ")) }
 }
 
 /// Returns the variable that an unknown `BALSA_…` variable was probably meant to be.

@@ -1,7 +1,6 @@
 //! Handling of secrets: the token format, reading tokens and PEM files, and masking secrets in messages.
 
 use crate::setting::bare;
-use crate::text::{BYTE_ORDER_MARK, decoded};
 use std::sync::LazyLock;
 
 /// The prefix of every token, which lets people and secret scanners recognize one. A token has the form
@@ -39,8 +38,7 @@ pub fn id_of(token: &str) -> Option<&str> {
 /// may be a concatenation of several files. Invalid UTF-8 is replaced instead of rejected, because only the
 /// ASCII content matters.
 pub fn text_of(file: &[u8]) -> String {
-    let text = decoded(file.to_vec()).unwrap_or_else(|| String::from_utf8_lossy(file).into_owned());
-    text.replace(BYTE_ORDER_MARK, "")
+    encoding_rs::UTF_8.decode(file).0.replace('\u{FEFF}', "")
 }
 
 /// Removes the byte order mark, whitespace, quotes and `Bearer ` with which people save or paste a token.

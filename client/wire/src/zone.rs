@@ -1,7 +1,7 @@
 //! Times that are typed without a zone for a destructive command.
 //!
 //! Such a time is in UTC, but its author may have read it from a local clock. If the two readings differ, the
-//! command prompts on a terminal, and warns in a script.
+//! command prompts on a terminal, and fails in a script.
 
 use crate::time::{self, Moment};
 use jiff::tz::TimeZone;
@@ -23,14 +23,13 @@ impl TypedMoment {
         Ok(TypedMoment { utc, local: Moment::parse(text, now_ms, zone).ok().filter(|local| *local != utc) })
     }
 
-    /// Returns the moment that the user means. On a terminal, prompts. Otherwise, calls `warn` and uses UTC.
-    pub fn choose(self, warn: impl FnOnce(&str)) -> Result<Moment, String> {
+    /// Returns the moment that the user means. On a terminal, prompts. Otherwise, fails if there are two.
+    pub fn choose(self) -> Result<Moment, String> {
         let TypedMoment { utc, local: Some(local) } = self else { return Ok(self.utc) };
         if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
-            warn(&format!(
-                "warning: the time has no zone, so it means {utc}; in the local zone it would be {local}. Add UTC or an offset such as -05:00"
+            return Err(format!(
+                "the time has no zone, so it may mean {utc} or, in the local zone, {local}; add UTC or an offset such as -05:00"
             ));
-            return Ok(utc);
         }
 
         let mut answer = String::new();
@@ -56,21 +55,17 @@ impl FromStr for TypedMoment {
 
 /// Parses the moment to which a restore rewinds, and settles its zone with the user.
 pub fn choose_moment(text: &str) -> Result<Moment, String> {
-    text.parse::<TypedMoment>()?.choose(print)
+    text.parse::<TypedMoment>()?.choose()
 }
 
 /// Parses a time like [`time::parse`], and settles its zone with the user.
 pub fn choose_backup_time(text: &str) -> Result<u64, String> {
     let utc_ms = time::parse(text)?;
     let local = time::parse_in(text, &TimeZone::system()).ok().filter(|local_ms| *local_ms != utc_ms);
-    match (TypedMoment { utc: Moment::Time(utc_ms), local: local.map(Moment::Time) }).choose(print)? {
+    match (TypedMoment { utc: Moment::Time(utc_ms), local: local.map(Moment::Time) }).choose()? {
         Moment::Time(ms) => Ok(ms),
         Moment::Revision(_) => Ok(utc_ms),
     }
-}
-
-fn print(warning: &str) {
-    let _ = writeln!(io::stderr(), "{warning}"); // a closed standard error is harmless
 }
 
 #[cfg(test)]

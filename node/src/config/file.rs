@@ -10,7 +10,7 @@ use super::value::Value;
 use super::{ConfigError, Settings};
 use balsa_wire::environment::similar;
 use balsa_wire::setting::bare;
-use balsa_wire::text::{BYTE_ORDER_MARK, decoded};
+use balsa_wire::text;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;
 use std::ffi::OsStr;
@@ -60,8 +60,7 @@ pub(super) enum FieldError {
 }
 
 fn settings(bytes: Vec<u8>) -> Result<Settings, FileError> {
-    let text = decoded(bytes).ok_or(FileError::NotUtf8)?;
-    let text = text.trim_start_matches(BYTE_ORDER_MARK);
+    let text = &text::decode(&bytes).ok_or(FileError::NotUtf8)?;
     if text.trim().is_empty() {
         return Err(FileError::Empty);
     }

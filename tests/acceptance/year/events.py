@@ -29,7 +29,7 @@ class Events:
         self.world.write("operator.token", run("balsa token new operator"))
 
         run("balsa role put shop --allow shop/=read,write,lock --member shop")
-        run("balsa role put checker --allow =read,write,lock --member checker")
+        run("balsa role put checker --allow =read,write,lock --allow-prefix empty-prefix --member checker")
         run("balsa role put legacy --allow legacy/=read,write --member legacy")
         run("balsa prefix put config/ --keep-history 10MiB; balsa prefix put team/ --max-keys 1000")
 

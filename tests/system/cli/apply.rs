@@ -21,14 +21,15 @@ async fn state(store: &Store) -> Outcome<State> {
 fn expected(before: &State, command: &str, prefix: &str, file: &BTreeMap<String, u64>) -> Option<State> {
     let (is_apply, prunes) =
         (command.starts_with("apply"), command.starts_with("apply") || command.contains("--prune"));
-    let spares_leased = is_apply || command.contains("--skip-leased");
+    let spares_leased = !command.contains("--include-leased");
     let mut after = before.clone();
     after.retain(|key, (_, is_leased)| {
         !prunes
             || *is_leased && spares_leased
             || key.strip_prefix(prefix).is_none_or(|name| file.contains_key(name))
     });
-    let deleted = before.len() - after.len();
+    let deleted =
+        before.iter().filter(|(key, (_, is_leased))| !is_leased && !after.contains_key(*key)).count();
     for (name, value) in file {
         let entry = after.entry(format!("{prefix}{name}")).or_insert((*value, false));
         if !(is_apply && entry.1) {
@@ -43,11 +44,7 @@ fn expected(before: &State, command: &str, prefix: &str, file: &BTreeMap<String,
         ("empty-file", file.is_empty()),
         ("mass-delete", !file.is_empty() && 2 * deleted > unleased),
     ];
-    let fails = if is_apply {
-        hazards.iter().any(|(name, applies)| *applies && !command.contains(name))
-    } else {
-        prunes && file.is_empty()
-    };
+    let fails = hazards.iter().any(|(name, applies)| *applies && !command.contains(name));
     (!fails).then(|| if command.contains("--dry-run") { before.clone() } else { after })
 }
 
@@ -75,14 +72,16 @@ async fn only_the_keys_of_a_model_are_written_and_deleted() -> Outcome<()> {
             "apply --allow empty-file,open-prefix,mass-delete",
             "import",
             "import --prune",
-            "import --prune --skip-leased",
+            "import --prune --allow open-prefix,mass-delete",
+            "import --prune --include-leased --allow mass-delete",
         ]))
         .to_owned();
         if random.chance(100) {
             command += " --dry-run";
         }
         let (before, revision) = (state(&store).await?, store.revision().await?);
-        let drift = store.try_sh(r#"$balsa diff "$1" --file file"#, prefix).await?.status.code();
+        let diff = r#"$balsa diff "$1" --file file --allow empty-prefix,open-prefix"#;
+        let drift = store.try_sh(diff, prefix).await?.status.code();
         let output = store.try_sh(&format!(r#"$balsa {command} "$1" file"#), prefix).await?;
         let said = String::from_utf8_lossy(&output.stderr);
         let case = format!("round {round}: {command} {prefix:?} {file:?} on {before:?}: {said}");

@@ -85,11 +85,8 @@ async fn a_child_reaches_its_parents_cluster_unless_it_names_another() -> Outcom
     ] {
         assert_eq!(store.sh(&format!("{prelude}; {script}"), "").await?.0.trim(), expected, "{script}");
     }
-    let (_, said) = store.sh(&format!("{prelude}; BALSA_ENDPOINTS= {get}"), "").await?;
-    assert!(
-        said.contains("warning: BALSA_ENDPOINTS is set but empty") && said.contains("context production"),
-        "{said}"
-    );
+    let (_, said) = store.sh(&format!("{prelude}; ! BALSA_ENDPOINTS= {get}"), "").await?;
+    assert!(said.contains("BALSA_ENDPOINTS is set but empty"), "{said}");
     Ok(())
 }
 

@@ -29,7 +29,7 @@ async fn every_member_knows_of_a_token_that_another_has_seen_also_after_a_restar
     let keys = KeyFiles::new()?;
     let mut cluster = Cluster::start(3, &["--cluster-key", keys.key().to_str().unwrap()]).await?;
 
-    let script = r#"$balsa role put shop --allow =read --member web --member other >&2
+    let script = r#"$balsa role put shop --allow =read --allow-prefix empty-prefix --member web --member other >&2
         $balsa token new other --ttl 90d >other; $balsa token new idle --ttl 1s >&2; $balsa token new web --ttl 8s >web
         use() { get 1 /v1/whoami $(cat web) >/dev/null; }
         await "use; notes 2 | grep 'Token [^ ]* of .web. expired'"
@@ -97,7 +97,7 @@ async fn a_restart_of_an_idle_cluster_does_not_revive_an_expired_token() -> Outc
 async fn each_long_running_command_says_once_that_its_token_has_expired() -> Outcome<()> {
     let keys = KeyFiles::new()?;
     let cluster = Cluster::start(1, &["--cluster-key", keys.key().to_str().unwrap()]).await?;
-    let script = r#"{ $balsa role put shop --allow =read,write,lock --member web; $balsa put a/x 1; } >&2
+    let script = r#"{ $balsa role put shop --allow =read,write,lock --allow-prefix empty-prefix --member web; $balsa put a/x 1; } >&2
         $balsa token new web --ttl 10s >token; trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
         start() { env -u BALSA_TOKEN BALSA_TOKEN_FILE=token $balsa "$@" >/dev/null 2>$1.log & }
         start register k v --ttl 3s --drain 0s -- sleep 100; start exec a/ --restart --splay 0s -- sleep 100

@@ -271,6 +271,6 @@ async fn every_command_notices_empty_arguments() -> Outcome<()> {
     let all =
         run_all(&start(&keys).await?, "p= k= n= revision= lease=", |arguments, _| arguments.contains('$'))
             .await?;
-    assert_all(&all, |ran| matches!(ran.code, 1 | 2) || ran.said.contains("warning: the prefix is empty"));
+    assert_all(&all, |ran| matches!(ran.code, 1 | 2));
     Ok(())
 }

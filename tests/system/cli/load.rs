@@ -21,7 +21,7 @@ async fn the_keys_of_a_load_are_deleted_by_the_flag_or_the_printed_command() -> 
         r#"advice=$($balsa load $gentle --duration 1s 2>&1 | sed -n 's/.*run: balsa //p')
            wait_for_keys; eval "\$balsa $advice""#,
     ] {
-        let script = format!("{PRELUDE} ({script}) >&2; $balsa range '' --keys");
+        let script = format!("{PRELUDE} ({script}) >&2; $balsa range --keys");
         let (code, keys, log) = sh(&script, cluster.address(0)).await?;
         assert_eq!((code, keys.as_str()), (Some(0), "load/balancer\n"), "{script}\n{log}");
     }

@@ -25,7 +25,7 @@ async fn a_kept_prefix_survives_a_clear_and_a_compaction_until_it_is_purged() ->
         let (found, _) = store.sh(&format!("$balsa {read}"), "").await?;
         assert!(found.contains("secret"), "{read}: {found}");
     }
-    store.sh("! $balsa get other --at 3 && ! $balsa export '' --at 3", "").await?;
+    store.sh("! $balsa get other --at 3 && ! $balsa export '' --at 3 --allow empty-prefix", "").await?;
     assert_eq!(
         store.sh("$balsa undo --revision 4 --prefix shop/ >&2 && $balsa get shop/a", "").await?.0,
         "\"two\"\n"
@@ -117,7 +117,7 @@ async fn each_command_that_loses_kept_history_says_so() -> Outcome<()> {
         ("$balsa delete-prefix c/", false),
         ("seq 50 | sed 's/.*/k&=1/' >keys.env; $balsa import d/ keys.env", false),
         ("seq 50 | sed 's/.*/k&=2/' >keys.env; $balsa import d/ keys.env", true),
-        ("$balsa delete-prefix d/k1", true),
+        ("$balsa delete-prefix d/k1 --allow open-prefix", true),
         ("$balsa clear --yes", true),
         ("$balsa restore file --data restored >&2", true),
     ] {
@@ -133,7 +133,7 @@ async fn each_form_of_undo_reverts_a_kept_change() -> Outcome<()> {
         "$balsa undo shop/a",
         "$balsa undo shop/a --to 1",
         "$balsa undo --prefix shop/ --to 1",
-        "$balsa undo --prefix shop/a --revision 2",
+        "$balsa undo --prefix shop/a --revision 2 --allow open-prefix",
         r#"eval "$balsa $($balsa undo --revision 2 2>&1 | sed -n 's/.*run: balsa //p')""#,
     ] {
         let store = Store::start(&[]).await?;

@@ -19,9 +19,7 @@ async fn a_tree_comes_back_byte_for_byte_or_a_message_names_the_entry() -> Outco
         touch secret; ln -s ../secret in/leak; fails leak apply t/ in; $balsa diff t/ --file in --exclude leak
         rm in/leak; mkfifo in/pipe; fails pipe apply t/ in; rm in/pipe; ln -s . in/loop; fails loop apply t/ in
         rm in/loop; ln -s none in/dangling; fails 'No such file' apply t/ in"#;
-    let (modes, said) = scenario(script).await?;
-    assert_eq!(modes, "drwxr-x---\n-rw-r-----\n");
-    assert!(["`.git`", "`hollow`", "`alias`"].iter().all(|name| said.contains(name)), "{said}");
+    assert_eq!(scenario(script).await?.0, "drwxr-x---\n-rw-r-----\n");
     Ok(())
 }
 
@@ -34,7 +32,7 @@ async fn overlays_are_merged_in_order_and_excluded_keys_are_left_alone() -> Outc
         $balsa get s/db; $balsa get s/secrets/x; $balsa get s/a.key; fails empty apply s/ base.yaml --exclude ''"#;
     let (values, said) = scenario(script).await?;
     assert_eq!(values, "{\"port\":2,\"host\":\"b\",\"tags\":[3]}\n\"hunter2\"\n\"hunter2\"\n");
-    assert!(!said.contains("hunter2") && said.contains("`typo`"), "{said}");
+    assert!(!said.contains("hunter2"), "{said}");
     Ok(())
 }
 
@@ -65,7 +63,7 @@ async fn an_empty_overlay_is_rejected_only_if_stored_values_are_lost() -> Outcom
 
         for target in 's/ --format yaml' 'flat/ --format yaml --flatten'; do
           store() { $balsa apply $target app.yaml secret.yaml --hide-values; }
-          true | $balsa apply $target app.yaml -; $balsa apply $target moved.yaml blank.yaml; store
+          true | $balsa apply $target app.yaml -; $balsa apply $target moved.yaml none.yaml; store
 
           true | fails empty-overlay apply $target app.yaml -
           fails empty-overlay apply $target default.yaml <(echo)
@@ -75,7 +73,7 @@ async fn an_empty_overlay_is_rejected_only_if_stored_values_are_lost() -> Outcom
           for base in '' '--file app.yaml' '--file default.yaml'; do
             $balsa diff $target $base --file blank.yaml || [ $? = 1 ]
           done
-          $balsa apply $target default.yaml blank.yaml; store
+          fails empty-overlay apply $target default.yaml blank.yaml
 
           $balsa apply $target app.yaml none.yaml --hide-values; store
           $balsa apply $target app.yaml blank.yaml --hide-values --allow empty-overlay
@@ -86,14 +84,11 @@ async fn an_empty_overlay_is_rejected_only_if_stored_values_are_lost() -> Outcom
 }
 
 #[tokio::test]
-async fn a_pattern_or_prefix_that_covers_less_than_it_seems_gets_a_warning() -> Outcome<()> {
-    let script = r#"mkdir -p in/prod; touch in/a in/.env in/prod/.env
-        $balsa apply s/ in --exclude .env; $balsa apply t/ in --exclude .env --exclude '*/.env'
-        $balsa range 's/*'; $balsa delete-prefix 's/*'; fails 'no wildcard' apply 's/*' in"#;
-    let (_, said) = scenario(script).await?;
-    assert!(said.contains("`s/prod/.env`: not excluded") && !said.contains("t/prod"), "{said}");
-    assert_eq!(said.matches("no wildcard").count(), 2, "{said}");
-    Ok(())
+async fn a_pattern_that_covers_less_than_it_seems_is_rejected() -> Outcome<()> {
+    let script = r#"mkdir -p in/prod; touch in/a in/b in/.env in/prod/.env
+        fails s/prod/.env apply s/ in --exclude .env; $balsa apply s/ in --exclude .env --exclude '*/.env'
+        $balsa put s/secrets/x 1; fails s/secrets/x apply s/ in --exclude secret/; $balsa get s/secrets/x"#;
+    scenario(script).await.map(drop)
 }
 
 #[tokio::test]
@@ -117,13 +112,11 @@ async fn only_the_reviewed_keys_are_replaced() -> Outcome<()> {
 async fn a_file_keeps_its_order_and_an_unfinished_one_is_named() -> Outcome<()> {
     let script = r#"echo 'r: {b: 1, a: 2}' >f.yaml; printf '[r]\na = 2\nb = 1' >f.toml
         for format in yaml toml yaml; do $balsa apply s/ f.$format >&2; $balsa export s/ --format $format | tr -dc ab; done
-        $balsa apply flat/ f.yaml --flatten >&2; echo '{"r": [{"x": 1, "x": 2}]}' | $balsa apply s/ - >&2
+        echo '{"r": [{"x": 1, "x": 2}]}' | fails 'set more than once' apply s/ -
         printf '<<<<<<< HEAD\na=1\n=======\na=2\n>>>>>>> main\n' | tee f.properties >f.json
         fails 'merge conflict' apply s/ f.properties; fails 'merge conflict' apply s/ f.json --hide-values
         printf 'r: ENC[AES256_GCM,data:x]\nsops: {}' >f.yaml; fails SOPS apply s/ f.yaml"#;
-    let (orders, said) = scenario(script).await?;
-    assert_eq!(orders, "baabba");
-    assert!(said.contains("loses its order") && said.contains("`r/x`: set more than once"), "{said}");
+    assert_eq!(scenario(script).await?.0, "baabba");
     Ok(())
 }
 
@@ -148,17 +141,21 @@ async fn no_spelling_or_link_reveals_an_excluded_key() -> Outcome<()> {
 }
 
 #[tokio::test]
-async fn an_encrypted_file_is_rejected_only_if_it_replaces_unencrypted_values() -> Outcome<()> {
-    let script = r#"echo '{db: {a: "ENC[AES256_GCM,data:1]", b: ""}, sops: {modified: 1, pgp: key}}' >first.yaml
-        echo '{db: {a: "ENC[AES256_GCM,data:2]", b: "ENC[AES256_GCM,data:3]", c: "ENC[AES256_GCM,data:4]"}, sops: {modified: 2}}' >second.yaml
-        for file in first second; do $balsa apply whole/ $file.yaml; $balsa apply flat/ $file.yaml --flatten; done >&2
-        $balsa get -r flat/db/b
+async fn an_encrypted_file_is_stored_only_on_request() -> Outcome<()> {
+    let script = r#"echo '{db: "ENC[AES256_GCM,data:1]", sops: {modified: 1}}' >secrets.yaml
+        for command in apply import; do
+          fails 'allow encrypted' $command $command/ secrets.yaml
+          $balsa $command $command/ secrets.yaml --allow encrypted >&2; $balsa get -r $command/db
+        done"#;
+    assert_eq!(scenario(script).await?.0, "ENC[AES256_GCM,data:1]\n".repeat(2));
+    Ok(())
+}
 
-        $balsa put flat/db/a plain >&2; fails 'allow encrypted' apply flat/ second.yaml --flatten
-        $balsa put other/old 'ENC[AES256_GCM,data:0]' >&2
-        $balsa put other/db/a plain >&2; fails 'allow encrypted' apply other/ second.yaml --allow mass-delete"#;
-    let (value, said) = scenario(script).await?;
-    assert_eq!(value.trim(), "ENC[AES256_GCM,data:3]");
-    assert!(said.contains("are stored encrypted"), "{said}");
+#[tokio::test]
+async fn a_key_below_an_empty_section_reaches_the_file() -> Outcome<()> {
+    let script = r#"printf 'limits: {}\nlabels:\n# none\n' >app.yaml; $balsa apply s/ app.yaml --flatten >&2
+        $balsa put s/limits/memory 1 >&2; $balsa put s/labels/team a >&2
+        $balsa sync s/ out.yaml --nested --once; cat out.yaml"#;
+    assert_eq!(scenario(script).await?.0, "labels:\n  team: a\nlimits:\n  memory: 1\n");
     Ok(())
 }

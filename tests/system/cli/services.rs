@@ -9,16 +9,16 @@ use std::time::Duration;
 #[tokio::test]
 async fn exec_becomes_the_command_with_the_keys_of_all_prefixes() -> Outcome<()> {
     let script = r#"put() { $balsa put "$@" >/dev/null; }
-        put a/db/host one; put a/max-size 5; put b/db.host 'two $(words)'; put a/1st x; put a/path /x; put a/ld/audit x
-        DB_HOST=inherited OTHER=kept $balsa exec a/ b/ c/ -- sh -c 'echo $$ >pid; echo "$DB_HOST,$MAX_SIZE,$OTHER,$LD_AUDIT"; exit 7' &
+        put a/db/host one; put a/max-size 5; put a/user root; put b/db.host 'two $(words)'; put b/user null
+        DB_HOST=inherited OTHER=kept USER=me $balsa exec a/ b/ -- sh -c 'echo $$ >pid; echo "$DB_HOST,$MAX_SIZE,$OTHER,${USER-unset}"; exit 7' &
         wait $! || echo $?; [ $(cat pid) = $! ]
-        $balsa exec a/ --allow-variable PATH -- /bin/sh -c 'echo $PATH'
-        $balsa exec a/ --keep-case -- printenv db_host"#;
-    let (printed, notes) = scenario(script).await?;
-    assert_eq!(printed, "two $(words),5,kept,\n7\n/x\none\n");
-    for warning in ["`a/1st`: skipped", "`a/ld/audit`, `a/path`: skipped", "`c/`: there is no key"] {
-        assert!(notes.contains(warning), "{warning}: {notes}");
-    }
+        $balsa exec a/ c/ --allow-empty --keep-case -- printenv db_host
+        $balsa exec a/ --dotnet -- printenv db__host
+        put a/path /x; $balsa exec a/ --allow-variable PATH -- /bin/sh -c 'echo $PATH'"#;
+    assert_eq!(
+        scenario(script).await?,
+        ("two $(words),5,kept,unset\n7\none\none\n/x\n".to_owned(), String::new())
+    );
     Ok(())
 }
 
@@ -28,14 +28,14 @@ async fn exec_starts_nothing_without_a_usable_environment() -> Outcome<()> {
     for (prepare, arguments, cause) in [
         ("true", "a/ b/", "no key starts with `a/` or `b/`"),
         ("$balsa put a/path 1", "a/", "--allow-variable"),
-        ("$balsa put b/x-y 1; $balsa put b/x/y 2", "b/", "both become X_Y"),
+        ("$balsa put b/x-y 1; $balsa put b/x/y 2", "b/", "`b/x-y`, `b/x/y`"),
         (r#"$balsa put c/x '"\u0000"'"#, "c/", "NUL"),
-        ("printf x%0140000d 0 | $balsa put d/x -", "d/", "X would exceed"),
+        ("printf x%0140000d 0 | $balsa put d/x -", "d/", "`X`: a variable cannot exceed"),
         ("for n in $(seq 8); do printf x%0100000d 0 | $balsa put e/x$n -; done", "e/", "together"),
         ("$balsa put f/x 1", "f", "slash"),
         ("true", "f/ ''", "empty"),
-        ("true", "f/ typo/ --require-all", "`typo/` has no keys"),
-        ("true", "f/ a/ --require-all", "`a/` has no key that can be used"),
+        ("true", "f/ typo/", "`typo/`: no key"),
+        ("$balsa put f/1st 1; $balsa put f/2nd 1", "f/", "`f/1st`, `f/2nd`"),
     ] {
         let script = format!("{prepare}; ! $balsa exec {arguments} -- touch started && [ ! -e started ]");
         let (_, error) = store.sh(&script, "").await?;
@@ -54,7 +54,8 @@ async fn exec_reads_its_prefixes_at_one_revision() -> Outcome<()> {
             write(number).await;
         }
     };
-    let script = "for _ in $(seq 20); do $balsa exec a/ c/ d/ e/ b/ -- sh -c '[ $X = $Y ]'; done";
+    let script =
+        "for _ in $(seq 20); do $balsa exec a/ c/ d/ e/ b/ --allow-empty -- sh -c '[ $X = $Y ]'; done";
     tokio::select! {
         () = writer => unreachable!(),
         outcome = store.sh(script, "") => outcome.map(drop),

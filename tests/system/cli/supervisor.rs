@@ -110,7 +110,7 @@ async fn a_service_under_two_locks_ends_with_the_outer_one() -> Outcome<()> {
 #[tokio::test]
 async fn a_waiter_gets_the_lock_although_its_token_was_rotated() -> Outcome<()> {
     let keys = KeyFiles::new()?;
-    let script = r#"$balsa role put jobs --allow =lock,read --member job >&2
+    let script = r#"$balsa role put jobs --allow =lock,read --allow-prefix empty-prefix --member job >&2
         $balsa token new job >token; old=$($balsa token list | awk '$2 == "job" { print $1 }')
         $balsa lock l -- sh -c 'touch held; until [ -e go ]; do sleep 0.02; done' &
         until [ -e held ]; do sleep 0.02; done

@@ -32,7 +32,7 @@ async fn a_directory_has_the_last_accepted_keys_and_all_foreign_files() -> Outco
         let flag = *random.pick(&["--check", "--check-in-place"]);
         // The second run changes nothing, but cleans up after a kill.
         let sync = format!(
-            r#"$balsa import t/ file --prune
+            r#"$balsa import t/ file --prune --allow mass-delete
             $balsa sync t/ out/ --once {flag} ": \$1; $1" ||
                 {{ [ "$1" != true ] && ! $balsa sync t/ out/ --once --check 'false "$1"'; }}"#
         );
@@ -64,15 +64,13 @@ async fn a_directory_has_the_last_accepted_keys_and_all_foreign_files() -> Outco
 }
 
 #[tokio::test]
-async fn a_second_prefix_deletes_files_only_on_request() -> Outcome<()> {
+async fn a_second_prefix_takes_over_only_on_request() -> Outcome<()> {
     let script = r#"{ $balsa put s/a 1; $balsa put s/c 4; $balsa put t/a 2; $balsa put t/b 3; } >&2; $balsa sync s/ out/ --once
         fails 'prefix `s/`' sync t/ out/ --once; fails --switch-prefix sync none/ out/ --allow-empty --once
         fails check sync t/ out/ --once --switch-prefix --check-in-place false; $balsa sync s/ out/ --once; cat out/*
         $balsa sync t/ out/ --once --switch-prefix; fails 'prefix `t/`' sync s/ out/ --once; cat out/*
-        $balsa put s/b 5 >&2; $balsa sync s/ out/ --once; cat out/*"#;
-    let (files, said) = scenario(script).await?;
-    assert_eq!(files, "1423154");
-    assert!(said.contains("warning: `t/`: the directory followed this prefix"), "{said}");
+        $balsa put s/b 5 >&2; fails --switch-prefix sync s/ out/ --once"#;
+    assert_eq!(scenario(script).await?.0, "1423");
     Ok(())
 }
 

@@ -67,18 +67,19 @@ async fn an_operation_reports_all_its_revisions_and_a_part_of_it_is_noticed() ->
 }
 
 #[tokio::test]
-async fn going_back_says_what_it_reverts_and_which_zone_it_uses() -> Outcome<()> {
+async fn going_back_says_what_it_reverts_and_needs_a_zone() -> Outcome<()> {
     let store = Store::start(&[]).await?;
     store.sh("for value in 1 2 3; do $balsa put shop/a $value; done", "").await?;
     let (_, advice) = store.sh("! $balsa undo shop/ && ! $balsa undo shop/ --to 1", "").await?;
     assert_eq!(advice.matches("balsa undo --prefix 'shop/'").count(), 2, "{advice}");
     let (_, note) = store.sh("$balsa undo --prefix shop/ --to 1 --dry-run", "").await?;
-    assert!(note.contains("reverts 2 later writes") && !note.contains("prefix is empty"), "{note}");
-    let (_, note) = store.sh("$balsa undo --prefix '' --to 1 --dry-run", "").await?;
-    assert!(note.contains("warning: the prefix is empty, so it covers every key"), "{note}");
+    assert!(note.contains("reverts 2 later writes"), "{note}");
     // East of Greenwich, the same digits are a time before the history.
     let script = r#"time=$($balsa history --prefix shop/ | tail -1 | cut -f2); TZ=JST-9 $balsa undo shop/a --to "${time%$1}""#;
-    assert!(store.sh(script, "Z").await?.1.contains("in the local zone"));
+    let rejected = store.try_sh(script, "Z").await?;
+    assert!(
+        !rejected.status.success() && String::from_utf8_lossy(&rejected.stderr).contains("in the local zone")
+    );
     assert!(!store.sh(script, "").await?.1.contains("zone"));
     assert_eq!(store.sh("$balsa get shop/a", "").await?.0, "1\n");
     Ok(())
@@ -139,7 +140,7 @@ async fn the_undo_of_an_apply_reverts_all_keys_or_none() -> Outcome<()> {
     let script = r#"hint=$(echo '{"a": 1, "b": 1}' | $balsa apply shop/ - 2>&1); $balsa put shop/b 2 >&2
         eval "$balsa ${hint##*run: balsa }" || echo $?
         curl -s $BALSA_ENDPOINTS/v1/undo -d '{"revisions": "1", "all_or_nothing": true}' -o /dev/null -w '%{http_code}\n'
-        $balsa range shop/ --count; $balsa undo --revision 1 --prefix shpo/ >&2"#;
+        $balsa range shop/ --count; ! $balsa undo --revision 1 --prefix shpo/ >&2"#;
     let (printed, said) = store.sh(script, "").await?;
     assert_eq!(printed, "changed shop/b\n1\n412\n2\n");
     assert!(said.contains("none of these revisions has changed a key that starts with `shpo/`"), "{said}");
@@ -153,13 +154,13 @@ async fn a_reader_can_preview_an_undo_and_an_apply() -> Outcome<()> {
     store.sh("$balsa put shop/a secret; $balsa role put anonymous --allow shop/=read", "").await?;
     let (planned, said) =
         store.sh("BALSA_TOKEN= $balsa undo --revision 1 --prefix shop/ --dry-run", "").await?;
-    assert!(planned == "delete shop/a\n" && said.contains("warning: the real run would be denied"), "{said}");
+    assert!(planned == "delete shop/a\n" && said.contains("the real run would be denied"), "{said}");
 
     store.save(r#"{"a": "new secret"}"#)?;
     let (planned, said) =
         store.sh("BALSA_TOKEN= $balsa apply shop/ file --dry-run --hide-values=false", "").await?;
     assert_eq!(planned, "update shop/a\n- \"secret\"\n+ \"new secret\"\n");
-    assert!(said.contains("warning: the real run would be denied"), "{said}");
+    assert!(said.contains("the real run would be denied"), "{said}");
 
     for command in ["undo --revision 1 --prefix shop/", "apply shop/ file"] {
         let (said, _) = store.sh(&format!("BALSA_TOKEN= $balsa {command} 2>&1 || echo exit $?"), "").await?;

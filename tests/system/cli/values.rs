@@ -224,6 +224,10 @@ impl Store {
             Way::HttpRaw => {
                 return self.client.put_raw(key, kind, value.bytes.clone()).await.context("put").map(drop);
             }
+            Way::Cli if value.bytes.trim_ascii().is_empty() => {
+                let script = format!(r#"$balsa put "$1" '{text}' --content-type {kind}"#);
+                return self.sh(&script, key).await.map(drop);
+            }
             Way::Cli => {
                 self.save(&value.bytes)?;
                 return self
@@ -235,7 +239,10 @@ impl Store {
                 let exact = value.content_type.is_none().then(|| format!(r#","value_text":{}"#, json!(text)));
                 let fields = fields.replace(['\n', '\r'], " ");
                 self.save(format!("{{{fields}{}}}", exact.unwrap_or_default()))?;
-                return self.sh("$balsa import '' file --format items", "").await.map(drop);
+                return self
+                    .sh("$balsa import '' file --format items --allow empty-prefix", "")
+                    .await
+                    .map(drop);
             }
         };
         response.ensure_success(&format!("{way:?}")).map(drop)
@@ -313,35 +320,15 @@ async fn every_tool_preserves_every_value() -> Outcome<()> {
 }
 
 async fn check_export_and_import(store: &Store, expected: &State) -> Outcome<()> {
-    for format in ["items", "json"] {
-        let (_, warning) =
-            store.sh("$balsa export v/ --format $1 >export; $balsa import $1/ export", format).await?;
-        let copy = store.state(&format!("{format}/")).await?;
-        let changed = expected.iter().filter(|(key, value)| copy.get(*key) != Some(value)).count();
-        if format == "items" {
-            store.assert_state("items/", expected, "export and import").await?;
-            // Lock values are leased, and some of the random names start with a slash.
-            assert!(warning.contains("--skip-leased"), "{warning}");
-            let is_expected = |line: &str| {
-                ["--skip-leased", "with a slash", "to undo", "using cluster"]
-                    .iter()
-                    .any(|text| line.contains(text))
-            };
-            assert!(warning.lines().all(is_expected), "{warning}");
-        } else {
-            assert!(
-                warning.contains(&format!(" and {} more: this format", changed - 3)),
-                "{changed} values changed: {warning}"
-            );
-        }
-        let revision = store.revision().await?;
-        store.sh("$balsa import v/ export --prune", "").await?;
-        assert_eq!(
-            store.revision().await?,
-            revision,
-            "importing an unchanged {format} export wrote something"
-        );
-    }
+    // Lock values are leased, and some of the random names start with a slash.
+    let copy = "$balsa export v/ --format items >export; $balsa import copy/ export --include-leased --allow empty-prefix";
+    store.sh(copy, "").await?;
+    store.assert_state("copy/", expected, "export and import").await?;
+    store.sh("! $balsa export v/ --format json", "").await?;
+
+    let revision = store.revision().await?;
+    store.sh("$balsa import v/ export --prune", "").await?;
+    assert_eq!(store.revision().await?, revision, "importing an unchanged export wrote something");
     Ok(())
 }
 
@@ -382,7 +369,7 @@ async fn check_undo_of_a_deleted_tree(store: &Store, expected: &State) -> Outcom
 async fn undo_removes_a_mistaken_lease_and_keeps_one_that_the_key_had() -> Outcome<()> {
     let store = Store::start(&[]).await?;
     store.etcd_put("k", b"a").await?.ensure_success("a put")?;
-    let script = "lease=$($balsa lease grant 10m | cut -f1); $balsa put k 1 --lease $lease >&2
+    let script = "lease=$($balsa lease grant 10m | cut -f1); $balsa put k 1 --json --lease $lease >&2
         $balsa undo k >&2; $balsa -o json get k";
     let item: Item = serde_json::from_str(&store.sh(script, "").await?.0).context("parse an item")?;
     assert_eq!(
@@ -410,26 +397,18 @@ async fn a_shell_reads_an_env_export_as_it_was_stored() -> Outcome<()> {
     let store = Store::start(&[]).await?;
     let text = FRAGMENTS.concat() + "\n";
     store.client.put("v/TEXT", &text).await.context("put")?;
-    let script = r#"$balsa export v/ --format env >env; . ./env; printf %s "$TEXT"; $balsa import copy/ env &>/dev/null"#;
-    let (read, warning) = store.sh(script, "").await?;
-    assert!(
-        read == text && warning.contains("`TEXT`: shells, Node and python-dotenv"),
-        "{read:?}: {warning}"
-    );
+    let script =
+        r#"$balsa export v/ --format env >env; . ./env; printf %s "$TEXT"; $balsa import copy/ env >&2"#;
+    assert_eq!(store.sh(script, "").await?.0, text);
     store.assert_state("copy/", &store.state(PREFIX).await?, "export and import").await?;
     assert_eq!(store.sh("$balsa get v/TEXT --exact", "").await?.0, text);
 
     store.sh("$balsa import copy/ env --plain", "").await?;
     assert_eq!(store.state("copy/").await?["TEXT"].bytes, text.as_bytes());
 
-    store.etcd_put("v/BYTES", b"\xff").await?.ensure_success("a put")?;
     let script =
         "$balsa put v/NUMBER 1 >&2; $balsa export v/ --format env >env; $balsa import v/ env --prune";
-    let (receipt, warning) = store.sh(script, "").await?;
-    assert!(
-        receipt.contains("nothing") && warning.contains("`BYTES`, `NUMBER`: this format"),
-        "{receipt}{warning}"
-    );
+    assert!(store.sh(script, "").await?.0.contains("nothing"));
 
     for (number, name) in ["$(id)", "a;b", "a/b", "a.b", "1a", "é"].into_iter().enumerate() {
         store.client.put(format!("{number}/{name}"), &1).await.context("put")?;
@@ -451,20 +430,6 @@ async fn a_fenced_write_needs_the_lock() -> Outcome<()> {
         (said.matches("(precondition_failed)").count(), said.matches("(lock_lost)").count()),
         (1, 2),
         "{said}"
-    );
-    Ok(())
-}
-
-#[tokio::test]
-async fn prune_warns_about_keys_that_only_share_the_prefix() -> Outcome<()> {
-    let store = Store::start(&[]).await?;
-    store.sh(r#"echo '{"app/old":1,"apple/y":2}' | $balsa import '' -"#, "").await?;
-    let (_, note) = store.sh(r#"echo '{"x":1}' | $balsa import app/ - --prune --dry-run"#, "").await?;
-    assert!(!note.contains("outside") && note.contains("would need --allow mass-delete"), "{note}");
-    let (receipt, note) = store.sh(r#"echo '{"/x":1}' | $balsa import app - --prune"#, "").await?;
-    assert!(
-        receipt.starts_with("1 put, 2 deleted") && note.contains("1 keys outside `app/`, such as `apple/y`"),
-        "{note}"
     );
     Ok(())
 }
@@ -542,7 +507,7 @@ async fn a_terminal_gets_text_and_no_escape_sequences() -> Outcome<()> {
     let script = r#"export key=$1 lease=$($balsa lease grant 10m | cut -f1)
         $balsa put "leased$key" '"\u009b"' --lease $lease; $balsa put text $'a: 1\nb: 2\n'; $balsa put text $'a: 1\nb: 3\n'
         on-terminal '$balsa get "$key" "leased$key"; $balsa get "$key" --text; $balsa get "$key" -r; $balsa wait "$key"
-            $balsa lease get $lease; $balsa txn file; $balsa -o json range k; $balsa export k; $balsa get "absent$key"
+            $balsa lease get $lease; $balsa txn file; $balsa -o json range k; $balsa export k --allow open-prefix; $balsa get "absent$key"
             $balsa delete "$key" --prev; $balsa get text; $balsa history text --diff'"#;
     let (shown, _) = store.sh(script, key).await?;
     assert!(!shown.contains(['\x1b', '\x07', '\u{9b}']), "{shown:?}");

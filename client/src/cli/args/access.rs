@@ -14,8 +14,8 @@ pub enum RoleCommand {
     #[command(after_help = "\
 Examples:
   balsa role put shop --allow shop/=read,write,lock --member web
-  balsa role put viewer --allow =read --member alice          all keys
-  balsa role put anonymous --allow public/=read               every client, even without a token
+  balsa role put viewer --allow =read --allow-prefix empty-prefix     all keys
+  balsa role put anonymous --allow public/=read                       every client, even without a token
 
 A caller has the permissions of all its roles. A member has one of these forms:
   NAME                            a principal, as given to `balsa token new`

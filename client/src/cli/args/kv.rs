@@ -40,7 +40,8 @@ pub struct GetArgs {
 pub struct PutArgs {
     /// Key to set; it may contain slashes
     pub key: String,
-    /// Value to store: valid JSON is stored as is, other text as a JSON string; `-` reads standard input
+    /// Value to store, or `-` for standard input. An existing key keeps its type if the value fits it; otherwise,
+    /// valid JSON is stored as is, and other text as a JSON string
     #[arg(required_unless_present = "file")]
     pub value: Option<String>,
     /// Read the value from this file; one trailing newline is removed unless --content-type is given
@@ -56,6 +57,9 @@ pub struct PutArgs {
     /// input
     #[arg(long, visible_alias = "string", conflicts_with = "content_type")]
     pub text: bool,
+    /// Store the value as the JSON that it spells, whatever the key's type
+    #[arg(long, conflicts_with_all = ["content_type", "plain", "text"])]
+    pub json: bool,
     /// Print the previous value
     #[arg(long)]
     pub prev: bool,
@@ -139,10 +143,9 @@ impl ConditionArgs {
 #[derive(Clone, Debug, ClapArgs)]
 pub struct RangeArgs {
     /// Print the keys with this prefix [default: all keys]
-    #[arg(conflicts_with_all = ["start", "end"])]
     pub prefix: Option<String>,
     /// Alternative to the PREFIX argument, matching the flag of `balsa watch`
-    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with_all = ["prefix", "start", "end"])]
+    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix")]
     pub prefix_option: Option<String>,
     /// Start the range at this key (inclusive)
     #[arg(long, value_name = "KEY")]
@@ -195,7 +198,7 @@ pub struct WatchArgs {
     /// Key to watch
     #[arg(required_unless_present = "prefix")]
     pub key: Option<String>,
-    /// Watch all keys with this prefix; an empty prefix matches every key
+    /// Watch all keys with this prefix
     #[arg(long, value_name = "PREFIX", conflicts_with = "key")]
     pub prefix: Option<String>,
     /// Watch all keys that start with KEY

@@ -3,6 +3,7 @@
 mod access;
 mod check;
 mod cluster;
+mod combinations;
 mod context;
 mod duration;
 mod groups;
@@ -28,9 +29,9 @@ pub(super) use kv::{
 };
 pub(super) use leases::{ElectArgs, HolderArgs, LeaseCommand, LockArgs};
 pub(super) use load::{BenchArgs, FailoverArgs, LoadArgs};
-pub(super) use parse::WARNINGS;
 pub(super) use prefix_rules::PrefixCommand;
 pub(super) use reload::RELOAD_SIGNALS;
+pub(super) use service::ANY_PREFIX;
 pub(super) use service::{ExecArgs, KillMode, RegisterArgs, ServiceArgs};
 pub(super) use tree::{
     ApplyArgs, DiffArgs, ExportArgs, FileFormat, Hazard, HistoryArgs, ImportArgs, LsArgs, SourceArgs,
@@ -81,7 +82,8 @@ Exit codes:
   3  unknown: a write may have been applied (read the key to find out), its result was lost, or no node could serve a read
 
 Results go to standard output, everything else to standard error. Colours and progress appear only on a terminal;
-NO_COLOR turns colours off. `balsa completion bash|zsh|fish` prints a completion script, `balsa man` the manual."
+NO_COLOR turns colours off. `balsa completion bash|zsh|fish` prints a completion script, `balsa man` the manual.",
+    mut_subcommands = prefix::with_allow_flag
 )]
 pub struct Args {
     /// URLs of the nodes to contact, separated by commas
@@ -291,7 +293,7 @@ Exit codes: 0 no difference, 1 differences, 2 invalid arguments or file, 3 the k
 Examples:
   balsa undo app/config                      write the previous value back, as a new revision
   balsa undo --revision 2-4,7                revert a clear, an import or any other revisions, and keep other writes
-  balsa undo --prefix app/ --to 14:02        also recreates deleted keys and deletes newer ones")]
+  balsa undo --prefix app/ --to '1h ago'     also recreates deleted keys and deletes newer ones")]
     Undo(UndoArgs),
     /// Export the keys with a prefix to a human-readable file
     Export(ExportArgs),
@@ -347,7 +349,7 @@ Exit code 1 means that the condition was not met before the timeout.")]
 Examples:
   balsa watch app/config                  one key, from now on
   balsa watch --prefix app/ --from 17     all keys that start with app/, from revision 17 on
-  balsa -o json watch --prefix '' | jq .  all keys, as JSON
+  balsa -o json watch -r app/ | jq .      as JSON
 
 If a node fails, the watch resumes on another node without missing a change. It ends with exit code 1 if the revisions
 it needs were compacted. A line `progress N` means that every change up to revision N has been printed.")]
@@ -457,8 +459,8 @@ Examples:
   balsa exec shop/base/ shop/prod/ --restart --cache shop.cache -- ./server
 
 The key db/host becomes DB_HOST, and overrides an inherited variable. All
-prefixes are read at one revision. If they cannot be read, or have no key, the
-command does not start. Once it runs, its exit code is that of `balsa exec`.")]
+prefixes are read at one revision. If one has no key, or a key cannot be passed,
+the command does not start. Once it runs, its exit code is that of `balsa exec`.")]
     Exec(ExecArgs),
     /// Run a command, and keep a key while it is healthy
     #[command(after_help = "\

@@ -1,19 +1,16 @@
-//! Command line parsing on top of clap: accepts values that begin with a dash, treats an empty
-//! `BALSA_ENDPOINTS` as unset, checks prefixes, and resolves the connection.
+//! Command line parsing on top of clap: accepts values that begin with a dash, rejects likely mistakes, and
+//! resolves the connection.
 
 use super::Args;
 use super::groups::with_groups;
-use super::{layout, prefix};
+use super::{combinations, layout, prefix};
 use crate::cli::connection::{Connection, DEFAULT_ENDPOINTS, Flags};
+use crate::cli::output::terminal::visible_lines;
 use balsa_wire::address;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command, CommandFactory, Error, FromArgMatches};
 use std::ffi::OsString;
-use std::sync::OnceLock;
-
-/// The likely mistakes in the arguments and variables of this process.
-pub(in crate::cli) static WARNINGS: OnceLock<Vec<String>> = OnceLock::new();
 
 /// The commands whose `value` argument may begin with a dash.
 const WITH_VALUE: [&str; 3] = ["put", "lock", "elect"];
@@ -29,9 +26,11 @@ impl Args {
         parsed.unwrap_or_else(|error| without_secrets(error).exit())
     }
 
-    /// Resolves the connection if the command needs one, and records the [`WARNINGS`].
+    /// Checks the arguments, and resolves the connection if the command needs one.
     fn resolve(mut self, matches: &ArgMatches) -> Result<Args, Error> {
-        let mut warnings = prefix::warnings(matches);
+        let invalid = |why: String| Error::raw(ErrorKind::InvalidValue, format!("{}\n", visible_lines(&why)));
+        prefix::check(matches).and_then(|()| combinations::check(matches)).map_err(invalid)?;
+
         if self.command.connects() {
             // clap also fills these arguments from variables and defaults, which have a lower precedence.
             let flag = |name| {
@@ -44,12 +43,9 @@ impl Args {
             };
             let flags = Flags { endpoints: flag("endpoints"), context: flag("context"), cluster };
 
-            let connection = Connection::resolve(&flags, &mut warnings)
-                .map_err(|error| Error::raw(ErrorKind::InvalidValue, format!("{error}\n")))?;
+            let connection = Connection::resolve(&flags).map_err(|error| invalid(error.to_string()))?;
             self.endpoints.clone_from(&connection.endpoints);
         }
-
-        WARNINGS.get_or_init(|| warnings);
         Ok(self)
     }
 

@@ -11,13 +11,16 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// The value of an `--allow-empty` that names no prefix.
+pub(in crate::cli) const ANY_PREFIX: &str = "*";
+
 /// Arguments of `balsa exec`.
 #[derive(Clone, Debug, ClapArgs)]
 pub struct ExecArgs {
     /// Folders whose keys become variables; later ones win
-    #[arg(required = true, value_name = "PREFIX", value_parser = folder)]
+    #[arg(required = true, value_name = "PREFIX")]
     pub prefixes: Vec<String>,
-    /// Fail unless every prefix sets a variable, so that a mistyped or emptied overlay starts nothing
+    /// Fail unless every prefix has keys, which is the default
     #[arg(long, conflicts_with = "allow_empty")]
     pub require_all: bool,
     /// Save the keys in this private file, and start from it if the cluster does not respond within --timeout
@@ -29,15 +32,18 @@ pub struct ExecArgs {
     /// Delay each restart by a random time up to this, so that a fleet does not restart at once
     #[arg(long, default_value = "10s", value_parser = wait, value_name = "TIME", requires = "restart")]
     pub splay: Duration,
-    /// Also restart when one of several prefixes has lost all its keys
-    #[arg(long, requires = "restart")]
-    pub allow_empty: bool,
+    /// Let this prefix be empty, as for an optional overlay; without a value, any of them
+    #[arg(long, value_name = "PREFIX", num_args = 0..=1, require_equals = true, default_missing_value = ANY_PREFIX)]
+    pub allow_empty: Vec<String>,
     /// Let a key set this variable, although it decides which code runs, as PATH and LD_PRELOAD do
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub allow_variable: Vec<String>,
     /// Do not convert the names to upper case
     #[arg(long)]
     pub keep_case: bool,
+    /// Name the variables as .NET expects, such as Section__Name and List__0, with one for each field of an object
+    #[arg(long, conflicts_with = "keep_case")]
+    pub dotnet: bool,
     /// The command
     #[command(flatten)]
     pub service: ServiceArgs,
@@ -99,13 +105,6 @@ pub enum KillMode {
     Mixed,
     /// The command and all its descendants at once
     Group,
-}
-
-fn folder(text: &str) -> Result<String, String> {
-    match prefix::hazard(text) {
-        Some((_, why)) => Err(format!("{why}. Name folders such as app/, and put -- before the command")),
-        None => Ok(text.to_owned()),
-    }
 }
 
 /// Parses a TTL. The cluster's own check would come after the command has started.

@@ -2,11 +2,13 @@
 
 use super::duration::duration;
 use super::reload;
+use crate::cli::output::name;
 use balsa_wire::revisions::Revisions;
 use balsa_wire::time::Moment;
 use balsa_wire::zone::TypedMoment;
 use clap::{Args as ClapArgs, ValueEnum};
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -135,15 +137,18 @@ pub struct ExportArgs {
     pub prefix: String,
     /// File to write [default: standard output]
     pub file: Option<PathBuf>,
-    /// File format
-    #[arg(long, value_enum, default_value_t = FileFormat::Json)]
-    pub format: FileFormat,
+    /// File format [default: by the file's extension, otherwise json]
+    #[arg(long, value_enum)]
+    pub format: Option<FileFormat>,
     /// Write the key db/host as the field host of db, as the property db.host, or as the variable DB_HOST
     #[arg(long, alias = "flatten")]
     pub nested: bool,
-    /// Leave out the keys that have a lease or a TTL
+    /// Leave out the keys that have a lease or a TTL, even from the format items, which marks them
     #[arg(long)]
     pub skip_leased: bool,
+    /// Include the keys that have a lease or a TTL, although an import would make them permanent
+    #[arg(long, conflicts_with = "skip_leased")]
+    pub include_leased: bool,
     /// Replace an existing file even if no key has the prefix
     #[arg(long)]
     pub allow_empty: bool,
@@ -166,7 +171,7 @@ pub struct ExportArgs {
 #[derive(Clone, Debug, ClapArgs)]
 #[group(requires = "file", multiple = true)]
 pub struct SourceArgs {
-    /// File format [default: auto-detect]
+    /// File format [default: by the file's extension, otherwise json or env]
     #[arg(long, value_enum)]
     pub format: Option<FileFormat>,
     /// Store strings as text/plain instead of JSON, so that etcd clients read them without quotes
@@ -180,7 +185,7 @@ pub struct SourceArgs {
     pub exclude: Vec<String>,
 }
 
-/// A likely mistake, which `balsa apply` rejects unless it is allowed.
+/// A likely mistake, which a command rejects unless it is allowed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Hazard {
@@ -188,6 +193,8 @@ pub enum Hazard {
     EmptyPrefix,
     /// A prefix without a final slash, such as shop, which also covers shopping/
     OpenPrefix,
+    /// A * in a prefix or a key, where it is no wildcard
+    Asterisk,
     /// A file without keys, which deletes them all
     EmptyFile,
     /// An empty overlay, as from a failed decryption, without which stored values are lost
@@ -198,8 +205,34 @@ pub enum Hazard {
     Batches,
     /// A file with the markers of an unresolved merge conflict
     ConflictMarkers,
-    /// A file that SOPS has encrypted, and that replaces unencrypted values
+    /// A file that SOPS has encrypted
     Encrypted,
+    /// An --exclude that seems to miss keys that are changed
+    MissedExclude,
+    /// An entry of a Consul export that has flags, no value, or a word instead of base64
+    ConsulEntry,
+}
+
+impl Hazard {
+    /// Fails with all reasons whose hazards are not `allowed`, and says how `flag` allows them.
+    pub(in crate::cli) fn reject(
+        mut found: Vec<(Hazard, String)>,
+        allowed: &[Hazard],
+        flag: &str,
+    ) -> Result<(), String> {
+        found.retain(|(hazard, _)| !allowed.contains(hazard));
+        if found.is_empty() {
+            return Ok(());
+        }
+
+        let names = Vec::from_iter(BTreeSet::from_iter(found.iter().map(|(hazard, _)| name(hazard))));
+        let reasons = Vec::from_iter(found.into_iter().map(|(_, why)| why));
+        Err(format!(
+            "{}. Nothing was changed. If that is intended, add --{flag} {}",
+            reasons.join(";\n"),
+            names.join(",")
+        ))
+    }
 }
 
 /// Arguments of `balsa apply`.
@@ -226,8 +259,8 @@ pub struct ApplyArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub hide_values: Option<bool>,
     /// Allow what is normally rejected as a likely mistake
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "HAZARD")]
-    pub allow: Vec<Hazard>,
+    #[arg(long = "allow", value_enum, value_delimiter = ',', value_name = "HAZARD")]
+    pub hazards: Vec<Hazard>,
 }
 
 /// Arguments of `balsa import`.
@@ -240,15 +273,21 @@ pub struct ImportArgs {
     /// The interpretation of the file
     #[command(flatten)]
     pub source: SourceArgs,
-    /// Leave out the keys that had a lease, a TTL or a session, instead of making them permanent
+    /// Leave out the keys that had a lease, a TTL or a session, which is the default
     #[arg(long)]
     pub skip_leased: bool,
+    /// Make such keys permanent, and let --prune delete keys that have a lease
+    #[arg(long, conflicts_with = "skip_leased")]
+    pub include_leased: bool,
     /// Also delete the keys with the prefix that are not in the file
     #[arg(long)]
     pub prune: bool,
     /// Only show which keys would be written or deleted
     #[arg(long)]
     pub dry_run: bool,
+    /// Allow what is normally rejected as a likely mistake
+    #[arg(long = "allow", value_enum, value_delimiter = ',', value_name = "HAZARD")]
+    pub hazards: Vec<Hazard>,
 }
 
 /// Arguments of `balsa sync`.
@@ -276,7 +315,7 @@ pub struct SyncArgs {
     /// Update the file or directory even if there are no keys
     #[arg(long)]
     pub allow_empty: bool,
-    /// Take over the directory of another prefix, even if that deletes files
+    /// Take over the directory of another prefix
     #[arg(long)]
     pub switch_prefix: bool,
     /// Wait until the keys have been unchanged for this long, but at most ten times as long

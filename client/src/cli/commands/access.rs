@@ -2,10 +2,12 @@
 
 use crate::cli::args::{RoleCommand, TokenCommand, prefix};
 use crate::cli::error::CliError;
+use crate::cli::files::mistakes::listed;
 use crate::cli::output::{Output, hints};
 use crate::{Client, RolesVersion, WriteError};
 use balsa_wire::access::{PutRole, Right, RoleState, Roles, Rule, Token};
 use balsa_wire::duration::{format_days, format_ms};
+use balsa_wire::prefix_check::PrefixMistake;
 use balsa_wire::problem::Code;
 use balsa_wire::roles::issuer_of;
 use balsa_wire::time;
@@ -48,9 +50,11 @@ async fn try_role(client: &Client, output: &Output, command: RoleCommand) -> Res
                 .print_response(&roles, || roles.roles.iter().map(role_line).collect::<Vec<_>>().join("\n"));
         }
         RoleCommand::Put { name, allow, member } => {
+            check_issuers(client, &member).await?;
             update_role(client, output, &name, PutRole { allow, members: member }).await?;
         }
         RoleCommand::AddMember { name, members } => {
+            check_issuers(client, &members).await?;
             let (mut role, version) = existing_role(client, &name).await?;
             for member in members {
                 if !role.members.contains(&member) {
@@ -98,7 +102,7 @@ async fn update_role(
     put_role(client, output, name, &wanted, &version).await?;
 
     // Point out the effects that the user may not have intended.
-    if wanted.allow.iter().any(|rule| prefix::hazard(&rule.prefix).is_some()) {
+    if wanted.allow.iter().any(|rule| !PrefixMistake::all_in(&rule.prefix).is_empty()) {
         how_to_restore(output, name, old, &wanted);
     }
     let old_members = old.iter().flat_map(|old| &old.members);
@@ -137,7 +141,9 @@ fn how_to_restore(output: &Output, name: &str, old: Option<&RoleState>, new: &Pu
         Some(old) if old.allow == new.allow => return,
         Some(old) if !old.allow.is_empty() => {
             let flag = |rule| format!(" --allow={}", hints::quoted(&rules(std::slice::from_ref(rule))));
-            format!("role put {role}{}", old.allow.iter().map(flag).collect::<String>())
+            let allowed =
+                BTreeSet::from_iter(old.allow.iter().map(|rule| prefix::flags_for(&rule.prefix, true)));
+            format!("role put {role}{}", String::from_iter(old.allow.iter().map(flag).chain(allowed)))
         }
         _ => format!("role delete {role}"),
     };
@@ -161,24 +167,25 @@ async fn put_role(
 ) -> Result<(), CliError> {
     let role = client.put_role_if(name, role, version).await?;
     output.print_response(&role, || role_line(&role));
-    warn_of_unknown_issuers(client, output, &role.members).await;
     Ok(())
 }
 
-/// Warns about members that no token can match, because their issuer's name is mistyped or not set up yet.
-async fn warn_of_unknown_issuers(client: &Client, output: &Output, members: &[String]) {
-    let named: BTreeSet<&str> = members.iter().filter_map(|member| issuer_of(member)).collect();
-    if named.is_empty() {
-        return;
+/// Fails for members that no token can match, because their issuer's name is mistyped or not set up yet.
+async fn check_issuers(client: &Client, members: &[String]) -> Result<(), CliError> {
+    let mut unknown: BTreeSet<&str> = members.iter().filter_map(|member| issuer_of(member)).collect();
+    if unknown.is_empty() {
+        return Ok(());
     }
 
-    // The role is saved, so a failure here is not the command's.
-    let Ok(known) = client.issuers().await else { return };
-    for name in named.into_iter().filter(|name| known.issuers.iter().all(|issuer| issuer.name != *name)) {
-        output.note(&format!(
-            "warning: this cluster has no issuer `{name}`, so its members in this role match nobody"
-        ));
+    let known = client.issuers().await?.issuers;
+    unknown.retain(|name| known.iter().all(|issuer| issuer.name != *name));
+    if unknown.is_empty() {
+        return Ok(());
     }
+    Err(CliError::Failed(format!(
+        "this cluster has no issuer {}, so such members would match nobody; correct the name, or set up the issuer first",
+        listed(unknown)
+    )))
 }
 
 fn allows_everything(rules: &[Rule]) -> bool {
@@ -223,9 +230,7 @@ pub(super) async fn token(
 
             let principals = client.principals().await.unwrap_or_default();
             if principals.iter().any(|principal| principal.name == name && principal.shared) {
-                output.note(
-                    "warning: an etcd user has this name, so the token has that user's roles and leases",
-                );
+                output.note("an etcd user has this name, so the token has that user's roles and leases");
             }
         }
         TokenCommand::Delete { id, name } => {

@@ -1,16 +1,14 @@
-//! `balsa apply` and `balsa import`, which write a file's keys. `apply` fails where `import` only warns.
+//! `balsa apply` and `balsa import`, which write a file's keys.
 
-use crate::cli::args::{ApplyArgs, Hazard, ImportArgs, prefix};
+use crate::cli::args::{ApplyArgs, Hazard, ImportArgs};
 use crate::cli::error::CliError;
 use crate::cli::files::line_diff;
 use crate::cli::files::plan::FilePlan;
 use crate::cli::files::source::{Leased, Mode};
+use crate::cli::output::Output;
 use crate::cli::output::hints::UndoHint;
-use crate::cli::output::{Output, name};
 use crate::cli::process::signals::Signals;
-use crate::cli::requests::batch::{
-    Change, Writer, into_batches, print_applied, print_planned, warn_about_siblings,
-};
+use crate::cli::requests::batch::{Change, Writer, into_batches, print_applied, print_planned};
 use crate::cli::requests::quota_plan::QuotaPlan;
 use crate::cli::requests::{kept_history, undo_space};
 use crate::{Client, WriteError};
@@ -23,32 +21,24 @@ use std::collections::VecDeque;
 const ATTEMPTS_MAX: u32 = 10;
 
 pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> Result<(), CliError> {
-    reject_hazards(prefix::hazard(&args.prefix).as_slice(), &args.allow)?;
     let plan = FilePlan::read(client, output, &args.prefix, &args.file, &args.source, Mode::APPLY).await?;
     let writer = Writer { client, output, operation: "apply" };
-    let job = Job { writer, plan: &plan, is_guarded: true, may_split: args.allow.contains(&Hazard::Batches) };
+    let job =
+        Job { writer, plan: &plan, is_guarded: true, may_split: args.hazards.contains(&Hazard::Batches) };
 
     // The differences are printed even if a check fails, so its error is returned only after them.
     let checked = async {
         if let Some(reviewed) = args.if_revision {
             plan.check_unchanged_since(client, reviewed).await?;
         }
-        plan.excluded.check(&plan.changes)?;
-        reject_hazards(&plan.hazards(), &args.allow)?;
-        match job.check().await {
-            // The CI job of a pull request previews its changes with a reader's token.
-            Err(error) if args.dry_run && is_denied(&error) => {
-                output.note(&format!("warning: the real run would be denied: {error}"));
-                Ok(VecDeque::new())
-            }
-            batches => batches,
-        }
+        check_plan(&plan, &args.hazards)?;
+        if args.dry_run { job.preview().await } else { job.check().await }
     };
     let checked = checked.await;
 
     // A rejection may be due to a wrong prefix or file, whose values do not belong in a log.
     let hide_values =
-        line_diff::hides_values(output, args.hide_values) || checked.is_err() || plan.may_lose_secrets;
+        line_diff::hides_values(output, args.hide_values) || checked.is_err() || plan.lacks_input();
     if !line_diff::print_changes(output, &plan.changes, &plan.excluded, hide_values) {
         return Err(CliError::Failed("the differences cannot be printed, so nothing was written".to_owned()));
     }
@@ -68,11 +58,14 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
 }
 
 pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -> Result<(), CliError> {
-    let leased = if args.skip_leased { Leased::Skipped } else { Leased::Included };
+    let leased = if args.include_leased { Leased::Included } else { Leased::Skipped };
     let mode = Mode { prune: args.prune, leased };
     let plan = FilePlan::read(client, output, &args.prefix, &[args.file], &args.source, mode).await?;
-    plan.warn_about_hazards(output);
-    warn_about_siblings(output, &plan.prefix, plan.deleted());
+    if args.dry_run {
+        let put = plan.changes.iter().filter(|change| change.new.is_some()).map(|change| change.key.as_str());
+        print_planned(output, put, plan.deleted());
+    }
+    check_plan(&plan, &args.hazards)?;
     undo_space::warn_about_changes(client, output, &plan.changes).await;
 
     let job = Job {
@@ -81,19 +74,9 @@ pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -
         is_guarded: false,
         may_split: true,
     };
-    let keeps_excluded = plan.excluded.check(&plan.changes);
     if args.dry_run {
-        let put = plan.changes.iter().filter(|change| change.new.is_some()).map(|change| change.key.as_str());
-        print_planned(output, put, plan.deleted());
-
-        // The preview must also work without write permission, so a failed check is only a warning.
-        if let Err(error) = keeps_excluded.and(job.check().await) {
-            output.note(&format!("warning: the import would fail: {}", output.escaped(&error.to_string())));
-        }
-        return Ok(());
+        return job.preview().await.map(drop);
     }
-
-    keeps_excluded?;
 
     // A single batch is atomic, so only several need a check that prevents a partial import.
     let batches = into_batches(&plan.changes);
@@ -103,15 +86,10 @@ pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -
     job.run(batches).await
 }
 
-/// Fails for the first hazard that is not `allowed`.
-fn reject_hazards(hazards: &[(Hazard, String)], allowed: &[Hazard]) -> Result<(), CliError> {
-    match hazards.iter().find(|(hazard, _)| !allowed.contains(hazard)) {
-        Some((hazard, why)) => Err(CliError::Usage(format!(
-            "{why}; nothing was written. If that is intended, add --allow {}",
-            name(hazard)
-        ))),
-        None => Ok(()),
-    }
+/// Fails if a plan would lose excluded data, or has hazards that are not `allowed`.
+pub(super) fn check_plan(plan: &FilePlan, allowed: &[Hazard]) -> Result<(), CliError> {
+    plan.excluded.check(&plan.changes)?;
+    Hazard::reject(plan.hazards(), allowed, "allow").map_err(CliError::Usage)
 }
 
 /// Returns whether a batch was rejected for its size, and has halves that may pass.
@@ -166,6 +144,17 @@ impl<'a> Job<'a> {
             }
         }
         Ok(batches)
+    }
+
+    /// Checks a dry run, which needs no write permission: the CI job of a pull request has a reader's token.
+    async fn preview(&self) -> Result<VecDeque<Vec<&'a Change>>, CliError> {
+        match self.check().await {
+            Err(error) if is_denied(&error) => {
+                self.writer.output.note(&format!("the real run would be denied: {error}"));
+                Ok(VecDeque::new())
+            }
+            batches => batches,
+        }
     }
 
     /// Writes the batches in order. A signal stops the job after the current batch, so that its undo is

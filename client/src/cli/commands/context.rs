@@ -45,7 +45,8 @@ pub(super) async fn run(
         ContextCommand::Use { name: Some(name), .. } => {
             all.get(&name)?;
             if set_variable("BALSA_ENDPOINTS").or(set_variable("BALSA_CONTEXT")).is_some() {
-                output.note("warning: the current context has no effect while BALSA_ENDPOINTS or BALSA_CONTEXT is set");
+                output
+                    .note("the current context has no effect while BALSA_ENDPOINTS or BALSA_CONTEXT is set");
             }
             format!("the current context is {}", all.current.insert(name))
         }

@@ -39,9 +39,8 @@ pub(super) async fn run(client: &Client, output: &Output, args: DiffArgs) -> Res
 /// Prints the changes that `balsa apply` would make.
 async fn with_files(client: &Client, output: &Output, args: &DiffArgs) -> Result<bool, CliError> {
     let plan = FilePlan::read(client, output, &args.a, &args.file, &args.source, Mode::APPLY).await?;
-    plan.warn_about_hazards(output);
-    if let Err(error) = plan.excluded.check(&plan.changes) {
-        output.note(&format!("warning: `balsa apply` would fail: {}", output.escaped(&error.to_string())));
+    if let Err(error) = super::apply::check_plan(&plan, &[]) {
+        output.note(&format!("`balsa apply` would fail: {}", output.escaped(&error.to_string())));
     }
     if plan.changes.is_empty() {
         return Ok(false);
@@ -81,7 +80,7 @@ async fn with_cluster(
     let [mut own, mut theirs] = read_sides([client, &other], output, args).await?;
     let leased = own.iter().chain(&theirs).filter(|(_, item)| item.lease.is_some());
     let leased: BTreeSet<String> = leased.map(|(name, _)| name.clone()).collect();
-    output.warn_about(leased.iter(), "not compared, because of a TTL or lease");
+    output.note_keys(&leased, "not compared, because of a TTL or lease");
 
     // Name the keys of both sides as they are named in this cluster.
     for side in [&mut own, &mut theirs] {
@@ -139,7 +138,8 @@ async fn read_sides(clients: [&Client; 2], output: &Output, args: &DiffArgs) -> 
     let at = revisions::resolve_if_given(clients[0], output, args.revision, &args.a).await?;
     let mut sides = [read_side(clients[0], &args.a, at).await?, read_side(clients[1], other, None).await?];
     if sides.iter().all(Items::is_empty) {
-        output.note("warning: neither side has such a key; the name of a folder ends with a slash");
+        let why = "neither side has such a key; the name of a folder ends with a slash";
+        return Err(CliError::Usage(why.to_owned()));
     }
 
     for prefix in [&args.a, other] {

@@ -2,6 +2,7 @@
 
 mod cache;
 mod environment;
+mod layers;
 
 use crate::Client;
 use crate::cli::args::ExecArgs;
@@ -33,14 +34,9 @@ const MIRROR_INTERVAL: Duration = Duration::from_secs(2);
 /// Runs the command, and returns its exit code. Without `--restart`, returns only if the command does not
 /// start.
 pub(super) async fn run(client: &Client, output: &Output, args: &ExecArgs) -> Result<u8, CliError> {
-    if args.service.stop_signal.is_some() && !args.restart {
-        return Err(CliError::Usage(
-            "--stop-signal needs --restart; without it, signals go straight to the command".to_owned(),
-        ));
-    }
     if args.service.pass_credentials && !args.restart && login::token_file_in_use().is_some() {
         output.note(
-            "warning: the command takes the place of `balsa`, so the login's token is renewed only while another \
+            "the command takes the place of `balsa`, so the login's token is renewed only while another \
              `balsa` command runs",
         );
     }
@@ -185,29 +181,32 @@ impl Exec<'_> {
 
     fn command(&self, environment: &Environment) -> Command {
         let mut command = service::command(&self.args.service);
-        command.envs(&environment.variables);
+        for (name, value) in &environment.variables {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
         command
     }
 
     /// Reads the keys, or the cache during an outage. A rejection, as of a revoked token, is no outage.
     async fn first_environment(&self) -> Result<Environment, CliError> {
-        let environment = match (self.read(None).await, &self.cache) {
+        match (self.read().await, &self.cache) {
             (Err(outage), Some(cache)) if outage.suggests_outage() => match cache.load() {
                 Ok(folders) => {
                     self.output
                         .note(&format!("warning: starting from the cache, which may be outdated: {outage}"));
                     self.client.transport().start_with(cache.saved_lineage());
-                    Environment::new(folders, self.args)?
+                    Environment::new(folders, self.args)
                 }
                 Err(error) => {
                     self.output.note(&format!("cannot start from the cache: {error:#}"));
-                    return Err(outage);
+                    Err(outage)
                 }
             },
-            (read, _) => read.inspect(|environment| self.save(environment))?,
-        };
-        environment.warn(self.output);
-        Ok(environment)
+            (read, _) => read.inspect(|environment| self.save(environment)),
+        }
     }
 
     /// Waits until the keys give other variables than those in `current`, which follows any other changes.
@@ -225,12 +224,9 @@ impl Exec<'_> {
             sleep(SETTLE_TIME + splay.mul_f64(fraction)).await;
 
             // The mirrors may be at different revisions, so the keys are read again.
-            match self.read(Some(current)).await {
+            match self.read().await {
                 Ok(next) => {
                     log.recovery(self.output, "the keys can be used again");
-                    if next.warnings != current.warnings {
-                        next.warn(self.output);
-                    }
 
                     // The variables with which the command has failed stay out of the cache.
                     let has_changed = next.variables != current.variables;
@@ -256,7 +252,7 @@ impl Exec<'_> {
     }
 
     /// Reads all prefixes at one revision.
-    async fn read(&self, running: Option<&Environment>) -> Result<Environment, CliError> {
+    async fn read(&self) -> Result<Environment, CliError> {
         let mut revision = None;
         let mut folders = Vec::new();
         for prefix in &self.args.prefixes {
@@ -273,11 +269,7 @@ impl Exec<'_> {
             cache.check_cluster(self.client).await?;
         }
 
-        let environment = Environment::new(folders, self.args)?;
-        if let Some(running) = running.filter(|_| !self.args.allow_empty) {
-            environment.check_none_emptied(running)?;
-        }
-        Ok(environment)
+        Environment::new(folders, self.args)
     }
 
     fn save(&self, environment: &Environment) {

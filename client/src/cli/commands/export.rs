@@ -10,7 +10,7 @@ use crate::cli::error::CliError;
 use crate::cli::files::formats;
 use crate::cli::output::Output;
 use crate::cli::process::signals::Signals;
-use crate::cli::requests::keys::{self, Items, matching, relative};
+use crate::cli::requests::keys::{self, Items, relative};
 use crate::cli::requests::revisions;
 use balsa_wire::kv::Item;
 use std::io::Write as _;
@@ -86,15 +86,28 @@ fn export_command(binary: &Path, scratch: &Path, args: &ExportArgs) -> tokio::pr
 
 /// Writes the items to the file or to standard output.
 fn save(output: &Output, found: Items, args: ExportArgs) -> Result<(), CliError> {
-    let mut found = relative(found, &args.prefix);
-    found.retain(|item| !args.skip_leased || item.lease.is_none());
-    let text = formats::write(&found, args.format, args.nested)
-        .map_err(|error| CliError::Failed(format!("{error:#}")))?;
     let file = args.file.as_ref().filter(|file| !is_stdout(file));
+    let format = args.format.or_else(|| formats::by_name(file?)).unwrap_or(FileFormat::Json);
+
+    // Only the format items tells an import that a key had a lease.
+    let keeps_leased = args.include_leased || (format == FileFormat::Items && !args.skip_leased);
+    let mut found = relative(found, &args.prefix);
+    let leased = Vec::from_iter(found.extract_if(.., |item| item.lease.is_some() && !keeps_leased));
+    if !args.skip_leased {
+        if found.is_empty() && !leased.is_empty() {
+            let why =
+                "all keys have a TTL or lease; add --include-leased to export them, or else --skip-leased";
+            return Err(CliError::Usage(why.to_owned()));
+        }
+        let what = "left out because of a TTL or lease; --include-leased exports such keys";
+        output.note_keys(leased.iter().map(|item| &item.key), what);
+    }
+    let text = formats::write(&found, format, args.nested)
+        .map_err(|error| CliError::Failed(format!("{error:#}")))?;
 
     // A mistyped prefix must not replace a file that has contents.
     if found.is_empty() {
-        let kind = if args.skip_leased { "key without a lease" } else { "key" };
+        let kind = if leased.is_empty() { "key" } else { "key without a lease" };
         let nothing = format!("no {kind} starts with `{}`", output.escaped(&args.prefix));
         if let Some(file) = file
             && !args.allow_empty
@@ -107,7 +120,6 @@ fn save(output: &Output, found: Items, args: ExportArgs) -> Result<(), CliError>
         }
         output.note(&nothing);
     }
-    warn_about_export(output, &found, &args);
 
     let Some(file) = file else {
         output.bytes(output.multiline(&text).as_bytes());
@@ -116,39 +128,7 @@ fn save(output: &Output, found: Items, args: ExportArgs) -> Result<(), CliError>
 
     write(output, file, AtomicFile::create_private(file), text.as_bytes())?;
     output.note(&format!("exported {} keys to {}", found.len(), file.display()));
-    let is_named_otherwise = formats::by_name(file).is_some_and(|named| named != FileFormat::Json);
-    if args.format == FileFormat::Json && is_named_otherwise {
-        output.note("warning: the file contains JSON, despite its name; choose another format with --format");
-    }
     Ok(())
-}
-
-fn warn_about_export(output: &Output, found: &[Item], args: &ExportArgs) {
-    for (problem, keys) in formats::losses(found, args.format, args.nested) {
-        output.warn_about(keys.iter(), problem);
-    }
-    output.warn_about(
-        matching(found, |item| item.lease.is_some()),
-        "importing this file makes leased keys permanent; --skip-leased leaves them out",
-    );
-    output.warn_about(
-        matching(found, |item| args.nested && formats::is_split(item, args.format)),
-        "`import --flatten` would split this into other keys",
-    );
-    output.warn_about(
-        matching(found, |item| args.nested && keys::is_folder_marker(item)),
-        "this marker of a folder becomes an empty entry; `balsa sync --nested --once` leaves it out",
-    );
-    warn_about_other_folders(output, &args.prefix, found);
-}
-
-/// Warns if a prefix such as `app` has matched both `app/x` and `apple/y`.
-fn warn_about_other_folders(output: &Output, prefix: &str, found: &[Item]) {
-    if !prefix.is_empty() && !prefix.ends_with('/') && found.iter().any(|item| item.key.starts_with('/')) {
-        let others: Vec<_> =
-            matching(found, |item| !item.key.starts_with('/')).map(|key| format!("{prefix}{key}")).collect();
-        output.warn_about(others.iter(), "included because the prefix does not end with a slash");
-    }
 }
 
 /// Replaces a file atomically. Without a `mode`, it keeps its permissions.

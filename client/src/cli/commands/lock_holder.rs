@@ -46,7 +46,7 @@ pub(super) async fn lock(client: &Client, output: &Output, args: LockArgs) -> Re
     let mut request = client.lock(name.as_str()).owner(owner(&command));
     if let Some(key) = &show {
         let shown = value.unwrap_or_else(|| "held".to_owned());
-        request = request.show(key, &value::json(shown.into_bytes(), value::QUOTE_IT)?);
+        request = request.show(key, &value::argument(&shown)?);
     }
 
     let hold_at_least = hold_at_least.unwrap_or_default();
@@ -86,7 +86,7 @@ fn owner(command: &[String]) -> String {
 /// Campaigns in an election. While leading, runs the command, or waits for a signal if there is none.
 pub(super) async fn elect(client: &Client, output: &Output, args: ElectArgs) -> Result<u8, CliError> {
     let ElectArgs { name, value, ttl, wait, holder: flags, command } = args;
-    let value = value::json(value.into_bytes(), value::QUOTE_IT)?;
+    let value = value::argument(&value)?;
     let request = client.lock(name.clone()).owner(owner(&command)).show(name.clone(), &value);
 
     // If there is a child command, standard output belongs to it, so the leadership announcement goes to

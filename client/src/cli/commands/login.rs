@@ -40,8 +40,7 @@ pub(super) async fn log_in(
     // A login that the cluster rejects must not replace one that works.
     let caller = client_of(&context, Some(&grant.token), timeout)?.whoami().await?;
     if grant.refresh_token.is_none() {
-        output
-            .note("warning: the issuer has sent no refresh token, so this login ends when its token expires");
+        output.note("the issuer has sent no refresh token, so this login ends when its token expires");
     }
     files.create(&Login::new(issuer, grant)).await.map_err(|error| cannot_write(&files, &error))?;
 
@@ -56,12 +55,12 @@ pub(super) async fn log_in(
         output.note(&output.escaped(&format!("the context {name} no longer uses the token in {replaced}")));
     }
     if caller.roles == ["anonymous"] {
-        output.note("warning: no role lists you or your groups yet; `balsa whoami` shows the names that an administrator needs");
+        output.note("no role lists you or your groups yet; `balsa whoami` shows the names that an administrator needs");
     }
     if let Some(variable) =
         ["BALSA_TOKEN", "BALSA_TOKEN_FILE"].into_iter().find(|name| set_variable(name).is_some())
     {
-        output.note(&format!("warning: {variable} takes precedence over this login; unset it"));
+        output.note(&format!("{variable} takes precedence over this login; unset it"));
     }
     Ok(())
 }

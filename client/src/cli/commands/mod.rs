@@ -4,6 +4,7 @@
 mod edit;
 mod kv;
 mod ls;
+mod put;
 mod range;
 mod txn;
 mod wait;
@@ -83,6 +84,7 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
             .endpoints(endpoints.iter().copied())
             .timeout(timeout)
             .exactly_once(ExactlyOnce::IdempotencyKey)
+            .keep_plain_text(false)
     };
 
     // A program that has parsed the arguments itself has resolved no connection.
@@ -96,12 +98,6 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
     // The client is built on first use, so that a command without a cluster works whatever the endpoints and
     // credentials are.
     let built = LazyLock::new(|| {
-        if let Some(warning) = balsa_wire::environment::warning(std::env::vars_os()) {
-            output.note(&warning);
-        }
-        if crate::credentials::is_token_file_ignored() {
-            output.note("warning: BALSA_TOKEN is set, so BALSA_TOKEN_FILE is ignored; unset BALSA_TOKEN to use the file");
-        }
         let built = expected_cluster.iter().fold(builder(), Builder::expect_cluster).build();
         if is_status { built.map(Client::for_any_cluster) } else { built }
     });
@@ -128,7 +124,7 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Restore { arguments } => return restore::run(&arguments),
 
         Command::Get(args) => kv::get(&client()?, output, args).await?,
-        Command::Put(args) => kv::put(&client()?, output, args).await?,
+        Command::Put(args) => put::run(&client()?, output, args).await?,
         Command::Increment { key, by, ttl } => kv::increment(&client()?, output, &key, by, ttl).await?,
         Command::Delete(args) => kv::delete(&client()?, output, args).await?,
         Command::Range(args) => range::range(&client()?, output, args).await?,

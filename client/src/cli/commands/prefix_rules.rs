@@ -83,7 +83,7 @@ fn print_list(output: &Output, all: Prefixes) {
 
     let head = ["prefix", "bytes", "keys", "quota from", "kept history", "readable from"];
     output.print_response(&all, || render(output, &head, all.prefixes.iter().map(row)));
-    output.warn_about(
+    output.note_keys(
         all.prefixes.iter().filter(|status| status.counting && !status.inherited).map(|status| &status.prefix),
         "the existing keys are still being counted; for `*/`, that pauses while there are 10,000 top-level folders",
     );

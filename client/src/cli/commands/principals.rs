@@ -24,12 +24,12 @@ pub(super) async fn list(client: &Client, output: &Output) -> Result<(), CliErro
     let anybody = all.iter().find(|principal| principal.credentials.contains(&CredentialKind::Nothing));
     if let Some(anybody) = anybody.filter(|anybody| !anybody.allow.is_empty()) {
         output.note(&format!(
-            "warning: `anonymous` is not an ordinary role: anybody who can connect, without any credentials, has its permissions ({}). \
+            "`anonymous` is not an ordinary role: anybody who can connect, without any credentials, has its permissions ({}). \
              Once the nodes have a cluster key, `balsa role delete anonymous` removes them",
             output.escaped(&permissions(anybody))
         ));
     }
-    output.warn_about(
+    output.note_keys(
         all.iter().filter(|principal| principal.shared).map(|principal| &principal.name),
         "an etcd user and tokens have this name, so they share all roles and leases; if they are different parties, issue tokens with another name, and revoke these",
     );

@@ -22,8 +22,10 @@ pub(super) async fn range(client: &Client, output: &Output, args: RangeArgs) -> 
     let mut request = client.range();
     let prefix = args.prefix.or(args.prefix_option);
     if let Some(prefix) = &prefix {
+        check_within(prefix, args.start.iter().chain(&args.end).map(String::as_str))?;
         request = request.prefix(prefix);
     }
+    let has_bounds = args.start.is_some() || args.end.is_some();
     if let Some(start) = args.start {
         request = request.start(start);
     }
@@ -64,7 +66,7 @@ pub(super) async fn range(client: &Client, output: &Output, args: RangeArgs) -> 
         }
     }
 
-    if let Some(prefix) = prefix.filter(|prefix| left == wanted && !prefix.is_empty()) {
+    if let Some(prefix) = prefix.filter(|prefix| left == wanted && !prefix.is_empty() && !has_bounds) {
         output.no_key_with(&prefix);
     }
     Ok(())
@@ -128,15 +130,21 @@ pub(super) async fn delete_prefix(
 
 /// Rejects bounds that are out of order, or that could reach keys without the prefix.
 fn check_bounds(prefix: &str, start: &str, end: &str) -> Result<(), CliError> {
-    if let Some(bound) = [start, end].into_iter().find(|bound| !bound.starts_with(prefix)) {
-        let why = format!("--start and --end take whole keys, but `{bound}` lacks the prefix `{prefix}`");
-        return Err(CliError::Usage(why));
-    }
+    check_within(prefix, [start, end])?;
     if start >= end {
         let why = format!("no key can be in this range; --end must sort after `{start}`");
         return Err(CliError::Usage(why));
     }
     Ok(())
+}
+
+fn check_within<'a>(prefix: &str, bounds: impl IntoIterator<Item = &'a str>) -> Result<(), CliError> {
+    match bounds.into_iter().find(|bound| !bound.starts_with(prefix)) {
+        Some(bound) => Err(CliError::Usage(format!(
+            "--start and --end take whole keys, but `{bound}` lacks the prefix `{prefix}`"
+        ))),
+        None => Ok(()),
+    }
 }
 
 async fn preview_deletion(output: &Output, keys: Range) -> Result<(), CliError> {

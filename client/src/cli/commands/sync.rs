@@ -12,8 +12,7 @@ use super::export;
 use crate::cli::args::SyncArgs;
 use crate::cli::connection;
 use crate::cli::error::{CliError, is_rejection};
-use crate::cli::files::formats::Warnings;
-use crate::cli::files::synced_directory::{self, Directory, Files, Switching, has_contents};
+use crate::cli::files::synced_directory::{self, Directory, Files, has_contents};
 use crate::cli::files::trial::{self, Trial};
 use crate::cli::output::Output;
 use crate::cli::process::child::by_signal;
@@ -52,9 +51,8 @@ pub(super) async fn run(client: &Client, output: &Output, args: SyncArgs) -> Res
         args: &args,
         hooks,
         is_command_due: true,
-        switching: if args.switch_prefix { Switching::Always } else { Switching::IfNoFileIsDeleted },
+        may_switch: args.switch_prefix,
         last_render: None,
-        warned: Warnings::new(),
         problem: None,
         outage: None,
     };
@@ -79,6 +77,8 @@ fn check_target(args: &SyncArgs) -> Result<(), CliError> {
         }
     } else if args.file.as_os_str() == "-" || args.file.metadata().is_ok_and(|file| !file.is_file()) {
         return Err(CliError::Usage(format!("{} is not a regular file", args.file.display())));
+    } else if args.switch_prefix {
+        return Err(CliError::Usage("--switch-prefix would have no effect without a directory".to_owned()));
     }
     Ok(())
 }
@@ -114,10 +114,8 @@ struct FileSync<'a> {
     /// earlier process may have stopped just after writing the file.
     is_command_due: bool,
     /// Only the first update may take over another prefix's directory, or two processes would take turns forever.
-    switching: Switching,
+    may_switch: bool,
     last_render: Option<RenderRun>,
-    /// The warnings about the last file, which are not repeated.
-    warned: Warnings,
     /// The last problem that was reported, until it is solved.
     problem: Option<String>,
     /// The outage that was reported, until it ends.
@@ -233,14 +231,8 @@ impl FileSync<'_> {
             Err(error) => return Err(Setback::Setup(keeping(error))),
         };
 
-        for (problem, keys) in &rendered.warnings {
-            let known = self.warned.get(problem).map_or(&[][..], Vec::as_slice);
-            self.output.warn_about(keys.iter().filter(|key| known.binary_search(key).is_err()), problem);
-        }
-        self.warned = rendered.warnings;
-
         let mut obstacles = BTreeSet::new();
-        match rendered.contents {
+        match rendered {
             Contents::File(contents) => {
                 let contents = self.apply_render_command(contents).await?;
                 self.update_file(&contents, origin).await?;
@@ -323,14 +315,14 @@ impl FileSync<'_> {
 
         let mut directory = Directory::open(path, *mode).map_err(failed)?;
         synced_directory::check_names(&files).map_err(failed)?;
-        if let Some(warning) = directory.check_prefix(prefix, &files, self.switching).map_err(failed)? {
-            self.output.note(&format!("warning: {}", self.output.escaped(&warning)));
+        if !self.may_switch {
+            directory.check_prefix(prefix).map_err(failed)?;
         }
 
         self.record(origin, Some(&directory))?;
 
         let copies = directory.adopt(&files).map_err(failed)?;
-        self.output.warn_about(copies.iter(), "saved a local edit here, because the file follows its key");
+        self.output.note_keys(&copies, "saved a local edit here, because the file follows its key");
         let obstacles = directory.skip_blocked(&mut files);
 
         if !directory.has(&files) {
@@ -338,7 +330,7 @@ impl FileSync<'_> {
         }
 
         directory.record_prefix(prefix).map_err(failed)?;
-        self.switching = Switching::Never;
+        self.may_switch = false;
         Ok(obstacles)
     }
 

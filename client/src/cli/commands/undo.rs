@@ -8,7 +8,7 @@ use crate::cli::error::CliError;
 use crate::cli::output::hints::UndoHint;
 use crate::cli::output::{Output, hints};
 use crate::cli::process::signals::Signals;
-use crate::cli::requests::batch::{print_applied, print_planned, warn_about_siblings};
+use crate::cli::requests::batch::{print_applied, print_planned};
 use crate::cli::requests::quota_plan::QuotaPlan;
 use crate::cli::requests::{kept_history, revisions};
 use crate::{Cause, Client, ReadError, WriteError};
@@ -145,6 +145,9 @@ impl Undo<'_> {
         }
 
         let planned = planned?;
+        if planned.is_empty() && self.request.cursor.is_none() {
+            return Err(self.no_such_change());
+        }
         if self.request.all_or_nothing && planned.changed_since + planned.leased > 0 {
             return Err(incomplete());
         }
@@ -181,11 +184,10 @@ impl Undo<'_> {
             }
             Some(_) => {}
             None => {
-                output.warn_about(
-                    plan.leased.iter(),
+                output.note_keys(
+                    &plan.leased,
                     "left alone because of a TTL or lease; `balsa undo KEY` reverts such a key",
                 );
-                warn_about_siblings(output, &self.request.prefix, plan.deleted.iter().map(String::as_str));
             }
         }
 
@@ -206,8 +208,7 @@ impl Undo<'_> {
                 "somebody else changed the key meanwhile, so it was left alone".to_owned(),
             ));
         }
-        output
-            .warn_about(totals.changed_keys.iter(), "left alone, because somebody wrote it during the undo");
+        output.note_keys(&totals.changed_keys, "left alone, because somebody wrote it during the undo");
         print_applied(output, totals.put, totals.deleted, &totals.revisions);
         if self.request.key.is_none() {
             self.hint().print("to undo this", &totals.revisions);
@@ -263,10 +264,9 @@ impl Undo<'_> {
 
         match totals.denied.take() {
             Some(Denial { detail, .. }) if is_final => {
-                self.output.note(&format!("warning: the real run would be denied: {detail}"))
+                self.output.note(&format!("the real run would be denied: {detail}"))
             }
             Some(denial) => return Err(self.explain(denied(denial))),
-            None if totals.is_empty() => self.warn_about_no_change(),
             None => {}
         }
 
@@ -279,13 +279,12 @@ impl Undo<'_> {
         Ok(totals)
     }
 
-    fn warn_about_no_change(&self) {
+    fn no_such_change(&self) -> CliError {
         let keys = match &self.request.key {
             Some(key) => format!("`{key}`"),
             None => format!("a key that starts with `{}`", self.request.prefix),
         };
-        let keys = self.output.escaped(&keys);
-        self.output.note(&format!("warning: none of these revisions has changed {keys}"));
+        CliError::Failed(format!("none of these revisions has changed {keys}"))
     }
 
     /// Reverts all batches, and passes each to `visit`. A signal stops the undo after the current batch.

@@ -17,7 +17,7 @@ pub(super) async fn wait(
     args: WaitArgs,
     timeout: Duration,
 ) -> Result<(), CliError> {
-    let wanted = args.value.map(|value| value::json(value.into_bytes(), value::QUOTE_IT)).transpose()?;
+    let wanted = args.value.map(|value| value::json(&value, value::QUOTE_IT)).transpose()?;
 
     // The last connection error, or `None` while the key's state is known. When `balsa wait` times out, this
     // error distinguishes a cluster outage from a key that never met the awaited condition.
@@ -52,7 +52,7 @@ pub(super) async fn wait(
 /// `5` or `true`.
 fn has_value(item: &Item, wanted: &RawValue) -> bool {
     item.value.as_ref().is_some_and(|value| value.get() == wanted.get())
-        || (item.content_type.is_some() && item.json::<String>().is_ok_and(|text| text == wanted.get()))
+        || item.json::<String>().is_ok_and(|text| text == wanted.get())
 }
 
 /// Waits until the key exists, has the value `wanted`, or with `absent` is deleted. Returns the key's item at

@@ -1,6 +1,5 @@
 //! `balsa watch`: prints one line per change.
 
-use crate::cli::args::prefix::DELIMITER;
 use crate::cli::args::{Events, WatchArgs};
 use crate::cli::error::{CliError, is_rejection};
 use crate::cli::output::Output;
@@ -23,13 +22,6 @@ pub(super) enum Line<'a> {
 
 /// Prints changes until the watch fails, or `--count` or `--until` is reached.
 pub(super) async fn run(client: &Client, output: &Output, args: WatchArgs) -> Result<(), CliError> {
-    if let Some(key) = args.key.as_ref().filter(|key| key.ends_with(DELIMITER) && !args.recursive) {
-        output.note(&format!(
-            "this watches the single key `{}`; use -r to watch all keys with this prefix",
-            output.escaped(key)
-        ));
-    }
-
     let mut watch = match (&args.key, &args.prefix) {
         (Some(key), _) if args.recursive => client.watch_prefix(key),
         (Some(key), _) => client.watch_key(key),

@@ -5,7 +5,7 @@ use crate::cli::error::CliError;
 use crate::credentials::set_variable;
 use crate::{AtomicFile, Builder, Client};
 use balsa_wire::address;
-use balsa_wire::text::{BYTE_ORDER_MARK, decoded};
+use balsa_wire::text;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -45,8 +45,8 @@ impl Contexts {
             |why: &dyn std::fmt::Display| CliError::Usage(format!("cannot read {}: {why}", path.display()));
 
         let bytes = std::fs::read(&path).map_err(|error| invalid(&error))?;
-        let text = decoded(bytes).ok_or_else(|| invalid(&"not text"))?;
-        let text = text.trim_start_matches(BYTE_ORDER_MARK).trim();
+        let text = text::decode(&bytes).ok_or_else(|| invalid(&"it is not UTF-8"))?;
+        let text = text.trim();
         serde_json::from_str(if text.is_empty() { "{}" } else { text }).map_err(|error| invalid(&error))
     }
 

@@ -10,7 +10,7 @@ pub(super) mod oauth;
 use super::error::CliError;
 use crate::credentials::{DEFAULTS, Defaults, Renew, set_variable};
 use crate::expected_cluster::ExpectedCluster;
-use balsa_wire::address;
+use balsa_wire::{address, environment};
 use context_file::{Context, Contexts};
 use login::Renewal;
 use std::ffi::OsString;
@@ -51,11 +51,8 @@ impl Connection {
         RESOLVED.get()
     }
 
-    /// Resolves the connection of this process, and adds to `warnings`.
-    pub(super) fn resolve(
-        flags: &Flags<'_>,
-        warnings: &mut Vec<String>,
-    ) -> Result<&'static Connection, CliError> {
+    /// Resolves the connection of this process.
+    pub(super) fn resolve(flags: &Flags<'_>) -> Result<&'static Connection, CliError> {
         let named =
             flags.context.map(|name| name.trim().to_owned()).or_else(|| set_variable("BALSA_CONTEXT"));
         let variable =
@@ -66,6 +63,9 @@ impl Connection {
         let is_superseded =
             parents_context.as_ref().zip(named.as_ref()).is_some_and(|(parents, own)| parents != own);
         let given = flags.endpoints.map(str::to_owned).or(variable.clone().filter(|_| !is_superseded));
+
+        let is_chosen = named.is_some() || given.is_some();
+        environment::check_choice_of_cluster(std::env::vars_os(), is_chosen).map_err(CliError::Usage)?;
 
         // The current context applies only if no endpoints are given.
         let selected =
@@ -83,36 +83,12 @@ impl Connection {
         let variables = variables(name.as_deref(), &endpoints);
         let connection =
             Connection { endpoints, context: name, context_endpoints: saved, implied_endpoints, variables };
-        warnings.extend(connection.empty_variables(flags));
         Ok(RESOLVED.get_or_init(|| connection))
     }
 
     /// Returns the endpoints if a suggested command must repeat them to reach the same cluster.
     pub(super) fn explicit_endpoints(&self) -> Option<&str> {
         (self.endpoints != self.implied_endpoints).then_some(&self.endpoints)
-    }
-
-    /// Warns about variables that are set but empty, and so leave the choice of the cluster to a default.
-    fn empty_variables(&self, flags: &Flags<'_>) -> Vec<String> {
-        // With a flag, the choice of the endpoints is not left to a default.
-        let has_flag = flags.endpoints.or(flags.context).is_some();
-        let relevant: &[&str] = if has_flag {
-            &["BALSA_EXPECTED_CLUSTER"]
-        } else {
-            &["BALSA_CONTEXT", "BALSA_ENDPOINTS", "BALSA_EXPECTED_CLUSTER"]
-        };
-
-        let context = self.context.as_ref().map(|name| format!(", context {name}")).unwrap_or_default();
-        let mut warnings = Vec::new();
-        for name in relevant {
-            if std::env::var(name).is_ok_and(|text| address::endpoints(&text).next().is_none()) {
-                warnings.push(format!(
-                    "{name} is set but empty, so it is ignored; this command uses {}{context}",
-                    self.endpoints
-                ));
-            }
-        }
-        warnings
     }
 }
 

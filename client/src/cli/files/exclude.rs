@@ -4,8 +4,9 @@
 //! inside a key, or a key that has slashes where the pattern has dots. Such data is never lost or shown.
 
 use super::fields;
+use super::mistakes::listed;
+use crate::cli::args::Hazard;
 use crate::cli::error::CliError;
-use crate::cli::output::Output;
 use crate::cli::output::hints::quoted;
 use crate::cli::requests::batch::Change;
 use balsa_wire::kv::Item;
@@ -72,7 +73,7 @@ impl Exclusions {
         }
 
         for change in changes {
-            if let Some(pattern) = fields::losses(change).find_map(|(path, _)| self.referring_to(&path)) {
+            if let Some(pattern) = fields::losses(change).find_map(|path| self.referring_to(&path)) {
                 return Err(CliError::Usage(format!(
                     "`{}` would be lost, because it is stored in the key `{}`, and --exclude protects only \
                      whole keys; nothing was written. To leave that key alone, add --exclude {}",
@@ -85,30 +86,32 @@ impl Exclusions {
         Ok(())
     }
 
-    pub(in crate::cli) fn warn_about_unused(&self, output: &Output) {
-        let unused = self.patterns.iter().filter(|pattern| !pattern.has_matched.get());
-        output.warn_about(unused.map(|pattern| &pattern.text), "this --exclude matches no key");
-    }
+    /// Returns the reasons to suspect that the changes include keys that were meant to be excluded.
+    pub(in crate::cli) fn hazards(&self, changes: &[Change]) -> Vec<(Hazard, String)> {
+        let deleted = changes.iter().filter(|change| change.new.is_none()).map(|change| &change.key);
+        let deleted = listed(deleted);
 
-    /// Warns about remaining keys that a pattern would cover if it applied in every folder, as in
-    /// `.gitignore`.
-    pub(in crate::cli) fn warn_about_nested<'a>(
-        &self,
-        output: &Output,
-        keys: impl Iterator<Item = &'a String> + Clone,
-    ) {
-        for pattern in &self.patterns {
-            let nested = keys.clone().filter(|key| {
+        let hazard = |pattern: &Exclusion| {
+            // In `.gitignore`, a pattern applies in every folder.
+            let is_nested = |key: &&String| {
                 let name = &key[self.prefix.len()..];
                 name.match_indices('/').any(|(at, _)| pattern.covers("", &name[at + 1..]))
-            });
-            let problem = format!(
-                "not excluded, because `{}` matches only at the top level; for other folders, add --exclude {}",
-                pattern.text,
-                quoted(&format!("*/{}", pattern.text))
-            );
-            output.warn_about(nested, &problem);
-        }
+            };
+            let nested = listed(changes.iter().map(|change| &change.key).filter(is_nested));
+
+            let text = &pattern.text;
+            if !nested.is_empty() {
+                let wider = quoted(&format!("*/{text}"));
+                Some(format!(
+                    "`{text}` matches only at the top level; to exclude {nested}, add --exclude {wider}"
+                ))
+            } else if !pattern.has_matched.get() && !deleted.is_empty() {
+                Some(format!("--exclude `{text}` matches no key, and {deleted} would be deleted"))
+            } else {
+                None
+            }
+        };
+        self.patterns.iter().filter_map(hazard).map(|why| (Hazard::MissedExclude, why)).collect()
     }
 
     /// Returns a pattern that refers to the key or field at `path`.

@@ -8,13 +8,6 @@ use std::collections::BTreeMap;
 /// The length of a path below a key at which a value is no longer split. It bounds the time and memory.
 const PATH_BYTES_MAX: usize = 512;
 
-/// The way in which a change loses a stored value.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Loss {
-    Removed,
-    Replaced,
-}
-
 /// Returns the innermost values of the item at `key`, by paths such as `KEY/users/0/name`.
 pub(super) fn leaves<'a>(key: &str, item: Option<&'a Item>) -> BTreeMap<String, &'a str> {
     let mut leaves = BTreeMap::new();
@@ -34,15 +27,12 @@ pub(super) fn leaves<'a>(key: &str, item: Option<&'a Item>) -> BTreeMap<String, 
 }
 
 /// Returns the paths of the non-empty values that a change removes or replaces.
-pub(super) fn losses(change: &Change) -> impl Iterator<Item = (String, Loss)> {
+pub(super) fn losses(change: &Change) -> impl Iterator<Item = String> {
     let mut before = leaves(&change.key, change.old.as_ref());
     before.retain(|_, text| !matches!(*text, "null" | "\"\"" | "{}" | "[]"));
 
     let after = leaves(&change.key, change.new.as_ref());
-    before.into_iter().filter_map(move |(path, old)| match after.get(&path) {
-        None => Some((path, Loss::Removed)),
-        Some(new) => (*new != old).then_some((path, Loss::Replaced)),
-    })
+    before.into_iter().filter(move |(path, old)| after.get(path) != Some(old)).map(|(path, _)| path)
 }
 
 /// Returns the fields of an object, or the elements of an array by their positions.

@@ -1,7 +1,6 @@
 //! Reading values and text from files and standard input.
 
 use crate::cli::error::CliError;
-use balsa_wire::text::{BYTE_ORDER_MARK, decoded};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
@@ -17,15 +16,6 @@ pub(in crate::cli) fn value() -> Result<Vec<u8>, CliError> {
     if bytes.len() as u64 > VALUE_BYTES_MAX {
         let why = "standard input has more than 16 MiB, which is too much for a value";
         return Err(CliError::Usage(why.to_owned()));
-    }
-    Ok(bytes)
-}
-
-/// Reads a value from a file, removing one trailing newline.
-pub(in crate::cli) fn value_in(file: &Path) -> Result<Vec<u8>, CliError> {
-    let mut bytes = bytes_in(file)?;
-    if bytes.last() == Some(&b'\n') {
-        bytes.truncate(bytes.len() - if bytes.ends_with(b"\r\n") { 2 } else { 1 });
     }
     Ok(bytes)
 }
@@ -53,6 +43,5 @@ pub(in crate::cli) fn text(file: &Path) -> Result<String, CliError> {
     let mut bytes = Vec::new();
     let read = open(file).and_then(|mut file| file.read_to_end(&mut bytes));
     read.map_err(|error| CliError::Usage(format!("cannot read {name}: {error}")))?;
-    let text = decoded(bytes).ok_or_else(|| CliError::Usage(format!("{name} is not UTF-8")))?;
-    Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned())
+    balsa_wire::text::decode(&bytes).ok_or_else(|| CliError::Usage(format!("{name} is not UTF-8")))
 }

@@ -13,6 +13,7 @@ pub(super) mod formats;
 // From files to changes.
 pub(super) mod exclude;
 mod fields;
+pub(super) mod mistakes;
 pub(super) mod plan;
 pub(super) mod source;
 

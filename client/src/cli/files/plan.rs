@@ -3,22 +3,20 @@
 //! A file is either parsed completely or rejected. Its keys are relative to the prefix.
 
 use super::exclude::Exclusions;
-use super::fields;
 use super::formats::{self, PLAIN_TEXT, Parsed};
+use super::mistakes::listed;
 use super::source::{self, Leased, Mode, Source};
+use super::value;
 use crate::Client;
 use crate::cli::args::{FileFormat, Hazard, SourceArgs};
 use crate::cli::error::CliError;
-use crate::cli::output::{Output, name};
+use crate::cli::output::Output;
 use crate::cli::requests::batch::{self, Change};
 use crate::cli::requests::keys::{self, Items, matching};
 use balsa_wire::kv::Item;
 use balsa_wire::revisions::Revisions;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-
-/// The size of the largest value that a node with default settings accepts.
-const VALUE_BYTES_MAX: usize = 1 << 20;
 
 /// The differences between a file and the stored keys, with the state that they were computed from.
 pub(in crate::cli) struct FilePlan {
@@ -29,13 +27,11 @@ pub(in crate::cli) struct FilePlan {
     unleased: BTreeMap<String, u64>,
     pub(in crate::cli) changes: Vec<Change>,
     pub(in crate::cli) excluded: Exclusions,
-    /// Whether a stored value is lost beside a blank overlay, which may have provided it.
-    pub(in crate::cli) may_lose_secrets: bool,
     source_hazards: Vec<(Hazard, String)>,
 }
 
 impl FilePlan {
-    /// Reads the file and then the keys, and warns about likely mistakes in the file.
+    /// Reads the file and then the keys.
     pub(in crate::cli) async fn read(
         client: &Client,
         output: &Output,
@@ -46,49 +42,30 @@ impl FilePlan {
     ) -> Result<FilePlan, CliError> {
         let excluded = Exclusions::new(prefix, &source.exclude)?;
         let Source { mut parsed, is_directory, mut hazards, blank_overlays } =
-            source::read(files, source, &excluded, mode)?;
-        for (problem, keys) in &parsed.warnings {
-            output.warn_about(keys.iter(), problem);
-        }
-
-        let skipped: Vec<Item> =
-            parsed.items.extract_if(.., |entry| excluded.covers_name(&entry.key)).collect();
-        output.warn_about(
-            skipped.iter().map(|entry| &entry.key),
-            "in the file, but left alone because of --exclude",
-        );
+            source::read(files, source, &excluded)?;
+        parsed.items.retain(|entry| !excluded.covers_name(&entry.key));
 
         // Excluded keys are dropped from both sides, so they are neither written nor pruned.
         let (mut now, revision) = keys::read(client, prefix, None).await?;
         now.retain(|key, _| !excluded.covers_key(key));
-        excluded.warn_about_unused(output);
-        if now.is_empty() && mode.leased == Leased::Untouched && !source.flatten && parsed.loses_order() {
-            output.note("the top-level names become separate keys, which are sorted by name; nested mappings keep their order");
-        }
         let unleased = now.values().filter(|item| item.lease.is_none());
         let unleased = unleased.map(|item| (item.key.clone(), item.revision)).collect();
 
+        // These formats have no spelling for `null`.
+        let keeps_nulls = matches!(parsed.format, FileFormat::Env | FileFormat::Properties);
         let (wanted, left_alone) = wanted_items(prefix, parsed, is_directory, source.plain, mode, &mut now);
-        if mode.leased == Leased::Untouched {
-            output.warn_about(left_alone.iter(), "in the file, but left alone because of a TTL or lease");
-        }
-        warn_about_entries(output, prefix, &now, &wanted);
+        output.note_keys(&left_alone, "in the file, but skipped because of a TTL or lease");
+        hazards.extend(doubled_slashes(prefix, &now, &wanted));
 
         // Each key that stays in `now` without being wanted is deleted.
         now.retain(|key, old| {
             let may_prune = mode.prune && (mode.leased == Leased::Included || old.lease.is_none());
-            may_prune || wanted.contains_key(key)
+            (may_prune && !(keeps_nulls && formats::is_null(old))) || wanted.contains_key(key)
         });
-        let pruned = now.keys().filter(|key| !wanted.contains_key(*key));
-        excluded.warn_about_nested(output, wanted.keys().chain(pruned));
 
-        excuse_encryption(output, &mut hazards, &now, &wanted);
         let changes = batch::changes(now, wanted);
-        let may_lose_secrets = check_blank_overlays(output, &blank_overlays, &changes, &mut hazards);
-
-        let large =
-            changes.iter().filter(|change| change.value_bytes() > VALUE_BYTES_MAX).map(|change| &change.key);
-        output.warn_about(large, "larger than 1 MiB, the default limit of a value");
+        hazards.extend(blank_overlays.iter().find_map(|path| source::blank_overlay_hazard(path, &changes)));
+        hazards.extend(excluded.hazards(&changes));
         Ok(FilePlan {
             prefix: prefix.to_owned(),
             revision,
@@ -96,7 +73,6 @@ impl FilePlan {
             changes,
             excluded,
             source_hazards: hazards,
-            may_lose_secrets,
         })
     }
 
@@ -180,7 +156,7 @@ impl FilePlan {
         let existing = self.unleased.len();
 
         // Allowing an empty file already allows the deletion of all keys.
-        if 2 * deleted > existing && !self.has_empty_file() {
+        if 2 * deleted > existing && !self.has(Hazard::EmptyFile) {
             all.push((
                 Hazard::MassDelete,
                 format!("this deletes {deleted} of the {existing} keys with the prefix"),
@@ -191,22 +167,11 @@ impl FilePlan {
 
     /// Returns whether an input is empty by a likely mistake. The differences would then show its secrets.
     pub(in crate::cli) fn lacks_input(&self) -> bool {
-        self.may_lose_secrets || self.has_empty_file()
+        self.has(Hazard::EmptyOverlay) || self.has(Hazard::EmptyFile)
     }
 
-    fn has_empty_file(&self) -> bool {
-        self.source_hazards.iter().any(|(hazard, _)| *hazard == Hazard::EmptyFile)
-    }
-
-    /// Warns where `apply` would fail.
-    pub(in crate::cli) fn warn_about_hazards(&self, output: &Output) {
-        for (hazard, why) in self.hazards() {
-            output.note(&format!(
-                "warning: {}; `balsa apply` would need --allow {}",
-                output.escaped(&why),
-                name(&hazard)
-            ));
-        }
+    fn has(&self, hazard: Hazard) -> bool {
+        self.source_hazards.iter().any(|(own, _)| *own == hazard)
     }
 }
 
@@ -251,69 +216,38 @@ fn wanted_items(
     (wanted, left_alone)
 }
 
-/// Turns the hazard of an encrypted file into a warning, unless the file replaces plaintext. A file may be
-/// stored encrypted on purpose, for its readers to decrypt.
-fn excuse_encryption(output: &Output, hazards: &mut Vec<(Hazard, String)>, now: &Items, wanted: &Items) {
-    let is_encrypted = |(hazard, _): &(Hazard, String)| *hazard == Hazard::Encrypted;
-    if hazards.iter().any(is_encrypted) && !source::replaces_plaintext(now, wanted) {
-        hazards.retain(|hazard| !is_encrypted(hazard));
-        output.note(
-            "warning: values that SOPS has encrypted are stored encrypted; `sops -d` would decrypt them",
-        );
-    }
-}
-
-/// Adds the hazard of a blank overlay, if there is one. Returns whether the changes lose a value that such an
-/// overlay may have provided, and warns if so.
-fn check_blank_overlays(
-    output: &Output,
-    blank_overlays: &[PathBuf],
-    changes: &[Change],
-    hazards: &mut Vec<(Hazard, String)>,
-) -> bool {
-    hazards.extend(blank_overlays.iter().find_map(|path| source::blank_overlay_hazard(path, changes)));
-
-    let may_lose_secrets =
-        !blank_overlays.is_empty() && changes.iter().flat_map(fields::losses).next().is_some();
-    if may_lose_secrets {
-        let problem = "this overlay is blank, as after a failed decryption, so no values are shown; if it \
-                       is empty on purpose, put a comment into it";
-        let names = Vec::from_iter(blank_overlays.iter().map(|path| path.display().to_string()));
-        output.warn_about(names.iter(), problem);
-    }
-    may_lose_secrets
+/// Returns a hazard if new keys would have two slashes after their folder's name.
+fn doubled_slashes(prefix: &str, now: &Items, wanted: &Items) -> Option<(Hazard, String)> {
+    let is_doubled = |item: &Item| item.key[prefix.len()..].starts_with('/') && !now.contains_key(&item.key);
+    let keys = listed(matching(wanted.values(), is_doubled));
+    let why = format!("the prefix ends with a slash, and names in the file start with another, as in {keys}");
+    (prefix.ends_with('/') && !keys.is_empty()).then_some((Hazard::EmptyPrefix, why))
 }
 
 /// Returns the item to store for a file's entry. That is the old item if the entry is its export.
 fn stored_form(entry: Item, old: Option<&Item>, format: FileFormat, plain: bool) -> Item {
     let becomes_plain = plain && is_json_string(&entry);
-    match old.filter(|old| formats::is_export_of(&entry, old, format)) {
-        Some(old) if old.content_type.is_some() || !becomes_plain => old.clone(),
+    match old {
+        Some(old)
+            if formats::is_export_of(&entry, old, format)
+                && (old.content_type.is_some() || !becomes_plain) =>
+        {
+            old.clone()
+        }
         _ if becomes_plain => Item { content_type: Some(PLAIN_TEXT.to_owned()), ..entry },
-        _ => entry,
+        Some(old) => with_old_type(&entry, old, format).unwrap_or(entry),
+        None => entry,
     }
 }
 
-fn warn_about_entries(output: &Output, prefix: &str, now: &Items, wanted: &Items) {
-    let warn = |problem, applies: &dyn Fn(&Item) -> bool| {
-        output.warn_about(matching(wanted.values(), applies), problem)
+/// Returns an entry with the type of the item that it replaces, if the file's format cannot state that type.
+fn with_old_type(entry: &Item, old: &Item, format: FileFormat) -> Option<Item> {
+    let is_unstated = match format {
+        FileFormat::Items => false,
+        FileFormat::Env | FileFormat::Properties => true,
+        FileFormat::Json | FileFormat::Yaml | FileFormat::Toml => old.content_type.is_some(),
     };
-
-    warn(
-        "no slash separates the name from the prefix; end the prefix with a slash to import into a folder",
-        &|item| prefix.ends_with(char::is_alphanumeric) && item.key[prefix.len()..].starts_with(|c| c != '/'),
-    );
-    warn("the prefix ends with a slash, and the name starts with another", &|item| {
-        prefix.ends_with('/') && item.key[prefix.len()..].starts_with('/')
-    });
-
-    warn("leases are not imported, so this becomes permanent; --skip-leased leaves it out", &|item| {
-        item.lease.is_some() && now.get(&item.key).is_none_or(|old| old.lease.is_none())
-    });
-    warn(
-        "plain text becomes a JSON string, which etcd clients read with quotes; use --plain to avoid that",
-        &|item| is_json_string(item) && now.get(&item.key).is_some_and(|old| old.content_type.is_some()),
-    );
+    value::like(old, &entry.json::<String>().ok().filter(|_| is_unstated)?)
 }
 
 fn is_json_string(item: &Item) -> bool {
@@ -333,7 +267,6 @@ mod tests {
             unleased: (0..4).map(|key| (key.to_string(), 1)).collect(),
             changes: keys.iter().map(deletion).collect(),
             excluded: Exclusions::new("", &[]).unwrap(),
-            may_lose_secrets: false,
             source_hazards: Vec::new(),
         }
     }
@@ -362,6 +295,7 @@ mod tests {
 
     #[test]
     fn a_blank_overlay_that_loses_values_hides_them() {
-        assert!(FilePlan { may_lose_secrets: true, ..deleting(&[]) }.lacks_input());
+        let source_hazards = vec![(Hazard::EmptyOverlay, String::new())];
+        assert!(FilePlan { source_hazards, ..deleting(&[]) }.lacks_input());
     }
 }

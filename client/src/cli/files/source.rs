@@ -7,12 +7,11 @@ mod tests;
 mod unfinished;
 
 pub(in crate::cli) use blank::blank_overlay_hazard;
-pub(in crate::cli) use unfinished::replaces_plaintext;
 
 use super::exclude::Exclusions;
 use super::formats::{self, Parsed};
 use super::input;
-use crate::cli::args::{FileFormat, Hazard, SourceArgs};
+use crate::cli::args::{Hazard, SourceArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::without_values;
 use crate::is_stdout;
@@ -61,13 +60,13 @@ pub(in crate::cli) fn read(
     files: &[PathBuf],
     args: &SourceArgs,
     excluded: &Exclusions,
-    mode: Mode,
 ) -> Result<Source, CliError> {
     let is_dir = |path: &PathBuf| !is_stdout(path) && path.is_dir();
     let is_directory = files.iter().any(is_dir);
-    if is_directory && (args.format.is_some() || args.flatten) {
+    if is_directory && (args.format.is_some() || args.flatten || args.plain) {
         return Err(CliError::Usage(
-            "the files of a directory are stored unchanged, without --format or --flatten".to_owned(),
+            "the files of a directory are stored unchanged, without --format, --flatten or --plain"
+                .to_owned(),
         ));
     }
 
@@ -78,7 +77,7 @@ pub(in crate::cli) fn read(
                 directory::read(path, excluded, &mut hazards).map_err(|error| invalid(path, &error))?;
             Ok(Layer { is_blank: parsed.items.is_empty(), parsed })
         } else {
-            read_file(path, args, mode, &mut hazards)
+            read_file(path, args, &mut hazards)
         }
     };
 
@@ -92,34 +91,22 @@ pub(in crate::cli) fn read(
             blank_overlays.push(path.clone());
         }
 
-        // An empty file may be detected as any format, so merging it could fail.
-        if overlay.items.is_empty() {
-            parsed.warnings.entry("this overlay has no keys").or_default().push(path.display().to_string());
-        } else {
+        // An empty pipe has no format of its own.
+        if !overlay.items.is_empty() {
             parsed = formats::merge(parsed, overlay).map_err(|error| invalid(path, &error))?;
         }
     }
+    hazards.append(&mut parsed.hazards);
 
     // An overlay's keys must not hide that the first file is empty.
     if is_base_empty || parsed.items.is_empty() {
-        // Only `apply` can allow a hazard, so for `import --prune` this is an error.
-        if mode.prune && mode.leased != Leased::Untouched {
-            return Err(CliError::Usage(
-                "the file has no keys, so --prune would delete everything".to_owned(),
-            ));
-        }
         hazards.push((Hazard::EmptyFile, "the file has no keys".to_owned()));
     }
     let parsed = parsed.finish(args.flatten).map_err(|error| invalid(base, &error))?;
     Ok(Source { parsed, is_directory, hazards, blank_overlays })
 }
 
-fn read_file(
-    file: &Path,
-    args: &SourceArgs,
-    mode: Mode,
-    hazards: &mut Vec<(Hazard, String)>,
-) -> Result<Layer, CliError> {
+fn read_file(file: &Path, args: &SourceArgs, hazards: &mut Vec<(Hazard, String)>) -> Result<Layer, CliError> {
     let name = name_of(file);
     let opened =
         input::open(file).map_err(|error| CliError::Usage(format!("cannot read {name}: {error}")))?;
@@ -132,15 +119,6 @@ fn read_file(
         None => invalid(file, &error),
     })?;
     hazards.extend(found);
-
-    // The output of a failed command, such as `error: connection refused`, is valid YAML too.
-    let is_confirmed = args.format.or(formats::by_name(file)) == Some(FileFormat::Yaml);
-    if mode.prune && parsed.format == FileFormat::Yaml && !is_confirmed {
-        let when = if mode.leased == Leased::Untouched { "" } else { "with --prune, " };
-        return Err(CliError::Usage(format!(
-            "{name} looks like YAML; {when}confirm that with --format yaml"
-        )));
-    }
     Ok(Layer { parsed, is_blank: blank::is_blank(&text) })
 }
 

@@ -20,7 +20,6 @@ mod links;
 mod ownership;
 mod version;
 
-pub(in crate::cli) use ownership::Switching;
 pub(in crate::cli) use version::has_contents;
 
 use anyhow::{Context as _, ensure};

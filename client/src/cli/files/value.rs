@@ -1,49 +1,86 @@
-//! Interpretation of values given on the command line: decides between JSON and text, and detects likely
-//! mistakes.
+//! The interpretation of values that have no stated type, as on the command line: JSON or text.
 
 use crate::cli::error::CliError;
 use balsa_wire::kv::Item;
-use balsa_wire::text::{BYTE_ORDER_MARK, decoded};
 use serde_json::value::{RawValue, to_raw_value};
-use std::path::Path;
 
 /// The advice for an argument that looks like JSON but is invalid. Most likely the shell has removed its
 /// quotes.
 pub(in crate::cli) const QUOTE_IT: &str = "quote it for the shell, as in '{\"color\":\"blue\"}'";
 
+/// The type of a JSON value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    String,
+    Number,
+    Boolean,
+    Null,
+    Object,
+    List,
+}
+
 /// Converts user input to a JSON value: valid JSON is kept byte for byte, and other text becomes a string.
 /// Input that looks like malformed JSON is rejected with `advice` in the error.
-pub(in crate::cli) fn json(bytes: Vec<u8>, advice: &str) -> Result<Box<RawValue>, CliError> {
-    let text = utf8(bytes)?;
-    let unmarked = text.trim_start_matches(BYTE_ORDER_MARK).trim();
-    match serde_json::from_str::<&RawValue>(unmarked) {
+pub(in crate::cli) fn json(text: &str, advice: &str) -> Result<Box<RawValue>, CliError> {
+    match serde_json::from_str::<&RawValue>(text) {
         Ok(value) => Ok(value.to_owned()),
-        Err(error) if is_meant_as_json(unmarked) => {
+        Err(error) if is_meant_as_json(text.trim()) => {
             Err(CliError::Usage(format!("the value looks like JSON but is not valid ({error}): {advice}")))
         }
-        Err(_) => string(&text),
+        Err(_) => string(text),
+    }
+}
+
+/// Converts the argument for a key that its process creates, like [`json`] and [`check_number`].
+pub(in crate::cli) fn argument(text: &str) -> Result<Box<RawValue>, CliError> {
+    let value = json(text, QUOTE_IT)?;
+    check_number(&value, "for a string, add double quotes, as in '\"1.10\"'").map(|()| value)
+}
+
+/// Fails for a number that programs would read with other digits, like the version `1.10` or a long ID.
+pub(in crate::cli) fn check_number(value: &RawValue, advice: &str) -> Result<(), CliError> {
+    match value.get().parse::<f64>() {
+        Ok(number) if number.to_string() != value.get() => Err(CliError::Usage(format!(
+            "the value may be text, or a number that programs would round or shorten; {advice}"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Returns `text` with the type of the item that it replaces, if it fits that type. An object, a list or `null`
+/// is not taken for a JSON string.
+pub(in crate::cli) fn like(old: &Item, text: &str) -> Option<Item> {
+    let old_kind = kind_of(old.value.as_deref()?);
+    let parsed = serde_json::from_str::<&RawValue>(text).ok();
+    let value = match parsed.map(|value| (kind_of(value), value)) {
+        _ if old.content_type.is_some() => string(text).ok()?,
+        Some((Kind::Number, _)) if old_kind == Kind::String => string(text).ok()?,
+        // The string "false" is true for most programs, so it follows only another such string.
+        Some((Kind::Boolean, _)) if old.json::<String>().is_ok_and(|old| old.parse::<bool>().is_ok()) => {
+            string(text).ok()?
+        }
+        Some((Kind::Number, value)) if value.get().parse().is_ok_and(f64::is_infinite) => return None,
+        Some((kind, value)) if kind == old_kind && kind != Kind::String => value.to_owned(),
+        _ => return None,
+    };
+    Some(Item { content_type: old.content_type.clone(), ..json_item(old.key.clone(), value) })
+}
+
+fn kind_of(value: &RawValue) -> Kind {
+    match value.get().trim_start().bytes().next() {
+        Some(b'"') => Kind::String,
+        Some(b't' | b'f') => Kind::Boolean,
+        Some(b'n') => Kind::Null,
+        Some(b'{') => Kind::Object,
+        Some(b'[') => Kind::List,
+        _ => Kind::Number,
     }
 }
 
 /// Parses input that was declared to be JSON, and rejects it if it is not valid.
-pub(in crate::cli) fn only_json(bytes: Vec<u8>) -> Result<Box<RawValue>, CliError> {
-    let text = utf8(bytes)?;
-    let value = serde_json::from_str::<&RawValue>(text.trim_start_matches(BYTE_ORDER_MARK).trim());
+pub(in crate::cli) fn only_json(text: &str) -> Result<Box<RawValue>, CliError> {
+    let value = serde_json::from_str::<&RawValue>(text);
     value.map(RawValue::to_owned).map_err(|error| CliError::Usage(format!("the value is not JSON: {error}")))
-}
-
-/// Converts input to a JSON string, even if it is valid JSON. If `is_piped` is set, one trailing newline is
-/// removed.
-pub(in crate::cli) fn text(bytes: Vec<u8>, is_piped: bool) -> Result<Box<RawValue>, CliError> {
-    let text = utf8(bytes)?;
-    let text = text.trim_start_matches(BYTE_ORDER_MARK);
-    let line = text.strip_suffix('\n').filter(|_| is_piped);
-    string(line.map_or(text, |line| line.strip_suffix('\r').unwrap_or(line)))
-}
-
-fn utf8(bytes: Vec<u8>) -> Result<String, CliError> {
-    let why = "the value is not UTF-8; use --content-type to store bytes, as in --content-type image/png";
-    decoded(bytes).ok_or_else(|| CliError::Usage(why.to_owned()))
 }
 
 /// Returns an item that holds a JSON value and has not been stored yet.
@@ -85,53 +122,12 @@ fn is_meant_as_json(text: &str) -> bool {
     if text.starts_with('{') { after.starts_with(':') } else { after.starts_with(',') || after == "]" }
 }
 
-/// Returns a hint if the stored value is probably not what the user meant by `argument`. `json` is the stored
-/// value, if [`json`] produced it.
-pub(in crate::cli) fn hint(argument: &str, json: Option<&RawValue>) -> Option<String> {
-    if let Some(file) = argument.strip_prefix('@').filter(|file| Path::new(file).is_file()) {
-        return Some(format!(
-            "`{argument}` was stored as text; `balsa put KEY - < {file}` stores the file's contents"
-        ));
-    }
-    if is_open_file(argument) {
-        return Some(format!("`{argument}` was stored as text; `balsa put KEY -` stores standard input"));
-    }
-
-    let json = json?.get();
-    let Ok(text) = serde_json::from_str::<String>(json) else { return number_hint(json) };
-    let is_line = text.find('\n').is_some_and(|at| at + 1 == text.len());
-    if text.starts_with(BYTE_ORDER_MARK) {
-        Some("the value begins with a byte order mark; --text leaves it out".to_owned())
-    } else if argument == "-" && is_line {
-        Some("the value ends with a line break, such as `echo` adds; --text leaves it out".to_owned())
-    } else if argument == "-" && text.is_empty() {
-        Some("standard input was empty, and so is the value".to_owned())
-    } else {
-        None
-    }
-}
-
-/// Returns whether the argument is the path of an open file descriptor, as a shell passes for `<(command)`.
-fn is_open_file(argument: &str) -> bool {
-    argument == "/dev/stdin" || argument.starts_with("/dev/fd/") || argument.starts_with("/proc/self/fd/")
-}
-
-/// Returns a hint if a JSON number would not survive a round trip through `f64`, like the version `1.10` or a
-/// long ID.
-fn number_hint(json: &str) -> Option<String> {
-    let number: f64 = json.parse().ok()?;
-    (number.to_string() != json).then(|| {
-        "the value was stored as a number, which programs may round or shorten; --text stores it as text"
-            .to_owned()
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn typed(text: &str) -> Option<String> {
-        json(text.into(), QUOTE_IT).ok().map(|value| value.get().to_owned())
+        json(text, QUOTE_IT).ok().map(|value| value.get().to_owned())
     }
 
     #[test]
@@ -139,12 +135,10 @@ mod tests {
         for (text, expected) in [
             ("1", "1"),
             (" {\"a\": 1} \n", "{\"a\": 1}"),
-            ("\u{FEFF}{\"a\":1}\r\n", "{\"a\":1}"),
             ("\"quoted\"", "\"quoted\""),
             ("\"quoted\" and not", r#""\"quoted\" and not""#),
             ("plain", "\"plain\""),
             ("plain\n", "\"plain\\n\""),
-            ("\u{FEFF}plain", "\"\u{FEFF}plain\""),
             ("", "\"\""),
             ("123456789012345678901234567890", "123456789012345678901234567890"),
             ("1.10", "1.10"),
@@ -160,7 +154,6 @@ mod tests {
         ] {
             assert_eq!(typed(text).as_deref(), Some(expected), "{text:?}");
         }
-        assert!(json(vec![0xFF], QUOTE_IT).is_err());
     }
 
     #[test]
@@ -203,51 +196,30 @@ mod tests {
     }
 
     #[test]
-    fn text_is_text_whatever_it_looks_like() {
-        for (piped, expected) in [
-            ("blue\n", "blue"),
-            ("blue\r\n", "blue"),
-            ("a\n\n", "a\n"),
-            ("1.10", "1.10"),
-            ("\u{FEFF}{", "{"),
-            ("", ""),
-        ] {
-            let read = |value: Box<RawValue>| serde_json::from_str::<String>(value.get()).unwrap();
-            assert_eq!(text(piped.into(), true).map(read).ok().as_deref(), Some(expected));
+    fn a_number_that_would_lose_digits_is_rejected() {
+        for text in ["1.10", "1e5", "12e4567", "9007199254740993"] {
+            assert!(argument(text).is_err(), "{text}");
         }
-        assert_eq!(text("blue\n".into(), false).unwrap().get(), "\"blue\\n\"");
+        for text in ["1.5", "-5", "4915112345678", "{\"a\":1.10}", "inf", "NaN", "true"] {
+            assert!(argument(text).is_ok(), "{text}");
+        }
     }
 
     #[test]
-    fn hints_are_given_where_something_else_was_probably_meant() {
-        let hint_about =
-            |argument: &str, given: &str| hint(argument, json(given.into(), QUOTE_IT).ok().as_deref());
-        for (argument, given, says) in [
-            ("-", "blue\n", "line break"),
-            ("-", "", "empty"),
-            ("-", "\u{FEFF}blue", "byte order mark"),
-            ("/dev/fd/63", "/dev/fd/63", "standard input"),
-            ("1.10", "1.10", "may round or shorten"),
-            ("-", "1e5\n", "may round or shorten"),
-            ("9007199254740993", "9007199254740993", "may round or shorten"),
+    fn an_overwrite_keeps_the_type_that_it_fits() {
+        for (old, text, expected) in [
+            ("\"1.9\"", "1.10", Some("\"1.10\"")),
+            ("\"false\"", "true", Some("\"true\"")),
+            ("\"False\"", "false", None),
+            ("\"a\"", "{}", None),
+            ("1.5", "1.10", Some("1.10")),
+            ("1.5", "12e4567", None),
+            ("1.5", "abc", None),
+            ("true", "false", Some("false")),
+            ("[]", "[1]", Some("[1]")),
         ] {
-            let hint = hint_about(argument, given);
-            assert!(hint.as_ref().is_some_and(|hint| hint.contains(says)), "{given:?}: {hint:?}");
-        }
-        for (argument, given) in [
-            ("-", "PORT=80\nHOST=a\n"),
-            ("-", "blue"),
-            ("-", "5\n"),
-            ("-", "{\"a\":1.10}\n"),
-            ("blue", "blue"),
-            ("", ""),
-            ("1.5", "1.5"),
-            ("-5", "-5"),
-            ("4915112345678", "4915112345678"),
-            ("true", "true"),
-            ("@alice", "@alice"),
-        ] {
-            assert_eq!(hint_about(argument, given), None, "{given:?}");
+            let new = like(&json_item(String::new(), only_json(old).unwrap()), text);
+            assert_eq!(new.and_then(|new| new.value).as_deref().map(RawValue::get), expected, "{old} {text}");
         }
     }
 }

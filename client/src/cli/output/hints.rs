@@ -2,6 +2,7 @@
 
 use super::Output;
 use crate::Client;
+use crate::cli::args::prefix::flags_for;
 use crate::cli::connection::Connection;
 use balsa_wire::revisions::Revisions;
 
@@ -27,14 +28,14 @@ impl<'a> UndoHint<'a> {
         }
     }
 
-    /// Warns that the `related` revisions look like further batches of the operation that wrote `revisions`.
+    /// Says that the `related` revisions look like further batches of the operation that wrote `revisions`.
     /// They may be another client's writes, so the printed command changes nothing.
     pub(in crate::cli) fn print_for_related(self, related: &Revisions, revisions: &Revisions) {
         let mut all = related.clone();
         all.merge(revisions);
 
         let purpose = format!(
-            "warning: this may be only a part of an operation, which seems to include {related}; to see what \
+            "this may be only a part of an operation, which seems to include {related}; to see what \
              undoing all of it would change"
         );
         suggest(self.output, &purpose, &format!("{} --dry-run", self.command(&all)));
@@ -62,9 +63,11 @@ impl<'a> UndoHint<'a> {
 
 /// Prints the command that saves the keys of `revision` without writing to the cluster.
 pub(in crate::cli) fn how_to_export(output: &Output, prefix: &str, revision: u64) {
+    let prefix = printable(output, prefix);
     let command = format!(
-        "export {} keys-{revision}.jsonl --format items --at {revision}",
-        quoted(printable(output, prefix))
+        "export {} keys-{revision}.jsonl --at {revision}{}",
+        quoted(prefix),
+        flags_for(prefix, false)
     );
     suggest(
         output,
@@ -86,11 +89,12 @@ pub(in crate::cli) fn how_to_list(output: &Output, folder: &str, revision: Optio
 
 /// Returns ` --prefix PREFIX`, or nothing for an empty prefix.
 pub(in crate::cli) fn prefix_option(output: &Output, prefix: &str) -> String {
-    match printable(output, prefix) {
-        "" => String::new(),
-        prefix if prefix.starts_with('-') => format!(" --prefix={}", quoted(prefix)),
-        prefix => format!(" --prefix {}", quoted(prefix)),
+    let prefix = printable(output, prefix);
+    if prefix.is_empty() {
+        return String::new();
     }
+    let separator = if prefix.starts_with('-') { '=' } else { ' ' };
+    format!(" --prefix{separator}{}{}", quoted(prefix), flags_for(prefix, false))
 }
 
 /// Prints a command, with the flags that make it reach the same cluster.

@@ -160,16 +160,11 @@ impl Output {
         let _ = writeln!(io::stderr(), "{}", terminal::visible_lines(&masked)); // a closed standard error is harmless
     }
 
-    /// Warns if there are any `keys`. The warning names the first few.
-    pub(super) fn warn_about<'a>(&self, keys: impl Iterator<Item = &'a String>, problem: &str) {
-        let mut keys = keys.fuse();
-        let named: Vec<_> = keys.by_ref().take(3).map(|key| self.escaped(key)).collect();
-        let more = match keys.count() {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
-        if !named.is_empty() {
-            self.note(&format!("warning: `{}`{more}: {}", named.join("`, `"), self.escaped(problem)));
+    /// Says what a command has done with some keys, if there are any.
+    pub(super) fn note_keys<'a>(&self, keys: impl IntoIterator<Item = &'a String>, what: &str) {
+        let names = Vec::from_iter(keys.into_iter().map(|key| self.escaped(key)));
+        if !names.is_empty() {
+            self.note(&format!("`{}`: {what}", names.join("`, `")));
         }
     }
 

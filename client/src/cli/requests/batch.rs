@@ -4,7 +4,6 @@
 //! overwritten. A batch is one bulk write.
 
 use super::keys::{Items, is_same};
-use crate::cli::args::prefix::DELIMITER;
 use crate::cli::output::Output;
 use crate::client::with_json;
 use crate::transport::Retry;
@@ -224,26 +223,6 @@ fn counted_bytes(change: &Change) -> usize {
 fn is_kept_by_put(content_type: &str) -> bool {
     let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     !matches!(essence.as_str(), "" | "application/x-www-form-urlencoded" | "multipart/form-data")
-}
-
-/// Warns about deleted keys that start with `prefix` but lie outside its folder, such as `apple/y` for the
-/// prefix `app`.
-pub(in crate::cli) fn warn_about_siblings<'a>(
-    output: &Output,
-    prefix: &str,
-    deleted: impl Iterator<Item = &'a str>,
-) {
-    let mut siblings =
-        deleted.filter(|key| key.strip_prefix(prefix).is_some_and(|rest| !rest.starts_with(DELIMITER)));
-    if prefix.ends_with(char::is_alphanumeric)
-        && let Some(first) = siblings.next()
-    {
-        let (prefix, key) = (output.escaped(prefix), output.escaped(first));
-        output.note(&format!(
-            "warning: the prefix `{prefix}` does not end with a slash, so this deletes {} keys outside `{prefix}/`, such as `{key}`",
-            1 + siblings.count()
-        ));
-    }
 }
 
 /// Prints the result of a dry run.

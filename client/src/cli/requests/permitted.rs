@@ -3,7 +3,7 @@
 use crate::Client;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
-use balsa_wire::access::{END_OF_KEY, Right};
+use balsa_wire::access::{END_OF_KEY, Right, Rule, Whoami};
 
 /// Runs `list` for `prefix`. If that is denied, runs it for each longer prefix on which the caller has one of
 /// `rights`.
@@ -33,6 +33,17 @@ pub(in crate::cli) async fn list(
         list(&prefix).await?;
     }
     Ok(())
+}
+
+/// Returns whether a caller has the permission to read a key.
+pub(in crate::cli) fn may_read(caller: &Whoami, key: &str) -> bool {
+    let covers =
+        |rule: &&Rule| key.starts_with(&rule.prefix) || rule.prefix.strip_suffix(END_OF_KEY) == Some(key);
+    caller
+        .allow
+        .iter()
+        .filter(covers)
+        .any(|rule| rule.can.contains(&Right::Read) || rule.can.contains(&Right::Admin))
 }
 
 /// Returns the outermost prefixes on which the caller has one of `rights`, or none if they cannot be read.

@@ -64,7 +64,7 @@ pub(in crate::cli) async fn resolve_typed(
         }
     }
 
-    let moment = typed.choose(|warning| output.note(warning)).map_err(CliError::Usage)?;
+    let moment = typed.choose().map_err(CliError::Usage)?;
     resolve(client, output, moment, key).await
 }
 

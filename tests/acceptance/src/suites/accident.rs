@@ -81,7 +81,8 @@ async fn scenario(cluster: &mut Cluster, work: &Path, keys: usize, writes: usize
     )?;
     ensure(sh(&revert).await?.contains("\n0 put, 0 deleted"), || "a second revert wrote keys".into())?;
     let now: BTreeMap<String, usize> =
-        serde_json::from_str(&sh("balsa export ''").await?).context("parse the export")?;
+        serde_json::from_str(&sh("balsa export '' --allow empty-prefix").await?)
+            .context("parse the export")?;
     ensure(now == expected, || {
         format!("the {} keys differ from the {} expected", now.len(), expected.len())
     })?;

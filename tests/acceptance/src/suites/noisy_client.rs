@@ -32,7 +32,7 @@ pub(crate) async fn run(quick: bool) -> Outcome<String> {
 async fn scenario(cluster: &mut Cluster, work: &Path, rounds: usize) -> Outcome<String> {
     let endpoints = cluster.addresses().join(",");
     let sh = async |script: &str| shell(work, &endpoints, script).await;
-    sh(&format!("balsa role put apps --allow =read,write $(seq -f '--member app-%g' 0 {CALLERS})")).await?;
+    sh(&format!("balsa role put apps --allow =read,write --allow-prefix empty-prefix $(seq -f '--member app-%g' 0 {CALLERS})")).await?;
     sh("seq -f 'ITEM%g=some-value' 1000 | balsa import catalog/ -").await?;
     let mut callers = Vec::new();
     for number in 0..CALLERS {

@@ -1,13 +1,15 @@
 //! The conversion of keys to environment variables.
 //!
-//! A key whose name cannot be used is skipped with a warning. A variable whose value is in doubt is an error.
+//! A command gets all of its settings, or does not start.
 
-use crate::cli::args::ExecArgs;
+use super::layers::{self, Setting, Settings};
 use crate::cli::args::prefix::DELIMITER;
+use crate::cli::args::{ANY_PREFIX, ExecArgs};
 use crate::cli::error::CliError;
-use crate::cli::files::formats::{Warnings, is_shell_variable, misreading_as_text, variable_name};
-use crate::cli::output::Output;
+use crate::cli::files::formats::{is_null, is_shell_variable, scalars, variable_name};
+use crate::cli::files::mistakes::Mistakes;
 use crate::cli::requests::keys;
+use anyhow::ensure;
 use balsa_wire::kv::Item;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -34,11 +36,15 @@ const VARIABLE_BYTES_MAX: usize = 128 << 10;
 /// stop.
 const TOTAL_BYTES_MAX: usize = 768 << 10;
 
-const EMPTY: &str = "there is no key with this prefix";
-const UNUSABLE: &str = "skipped, because a variable's name has only ASCII letters, digits and underscores, and \
-                        starts with no digit";
-const NOT_ALLOWED: &str = "skipped, because this variable controls what the command runs or trusts; \
-                           --allow-variable NAME permits it";
+const EMPTY: &str = "no key starts with this prefix; if it is an optional overlay, add --allow-empty=PREFIX";
+const UNUSABLE: &str = "not the name of a variable, which has only ASCII letters, digits and underscores, and starts with \
+                        no digit; rename the key, or move it out of this folder";
+const NOT_ALLOWED: &str = "this variable controls what the command runs or trusts; to let the key set it, add --allow-variable NAME";
+const COLLISION: &str = "these keys would become the same variable; rename or delete one";
+const NUL_BYTE: &str = "a variable cannot contain a NUL byte; `balsa sync` can write such keys to files";
+const TOO_LARGE: &str = "a variable cannot exceed 128 KiB; `balsa sync` can write such keys to files";
+/// The separator between the parts of a name in .NET's variables.
+const DOTNET_SEPARATOR: &str = "__";
 
 /// The keys of a prefix, named without it.
 #[derive(Clone, Serialize, Deserialize)]
@@ -47,129 +53,86 @@ pub(super) struct Folder {
     pub(super) items: Vec<Item>,
 }
 
-#[derive(Default)]
 pub(super) struct Environment {
-    pub(super) variables: BTreeMap<String, OsString>,
-    pub(super) warnings: Warnings,
+    /// The values by their names. `None` unsets an inherited variable.
+    pub(super) variables: BTreeMap<String, Option<OsString>>,
     /// The keys that the variables come from.
     pub(super) folders: Vec<Folder>,
-    /// The variables whose text may mislead the command, each with its warning and its key.
-    misread: BTreeMap<String, (&'static str, String)>,
 }
 
 impl Environment {
+    /// Converts the folders, of which later ones override earlier ones.
     pub(super) fn new(folders: Vec<Folder>, args: &ExecArgs) -> Result<Environment, CliError> {
-        let mut environment = Environment::default();
-        for folder in &folders {
-            environment.add(folder, args)?;
-        }
-
-        if environment.variables.is_empty() {
-            let skipped = environment.warnings.iter().find(|(why, _)| **why != EMPTY);
-            return Err(CliError::Failed(match skipped {
-                Some((why, keys)) => format!("no key can be used; `{}` was {why}", keys[0]),
-                None => format!("no key starts with `{}`", args.prefixes.join("` or `")),
-            }));
-        }
-        environment.check_values().map_err(CliError::Failed)?;
-
-        for (problem, key) in environment.misread.values() {
-            environment.warnings.entry(*problem).or_default().push(key.clone());
-        }
-        Ok(Environment { folders, ..environment })
-    }
-
-    /// Fails if a prefix has lost all its keys. The defaults of an earlier prefix would then take their
-    /// place.
-    pub(super) fn check_none_emptied(&self, before: &Environment) -> Result<(), CliError> {
-        let was_empty = |prefix: &String| before.empty_prefixes().contains(prefix);
-        match self.empty_prefixes().iter().find(|prefix| !was_empty(prefix)) {
-            Some(prefix) => Err(CliError::Failed(format!(
-                "`{prefix}` has lost all its keys, and --allow-empty is not set"
-            ))),
-            None => Ok(()),
-        }
-    }
-
-    pub(super) fn warn(&self, output: &Output) {
-        for (problem, keys) in &self.warnings {
-            output.warn_about(keys.iter(), problem);
-        }
-    }
-
-    fn empty_prefixes(&self) -> &[String] {
-        self.warnings.get(EMPTY).map(Vec::as_slice).unwrap_or_default()
-    }
-
-    /// Adds the keys of a folder, which override those of earlier folders.
-    fn add(&mut self, folder: &Folder, args: &ExecArgs) -> Result<(), CliError> {
-        if folder.items.is_empty() {
-            self.warnings.entry(EMPTY).or_default().push(folder.prefix.clone());
-        }
-
-        let mut keys_by_name = BTreeMap::new();
-        for item in &folder.items {
-            let key = format!("{}{}", folder.prefix, item.key);
-            let value = keys::file_bytes(item);
-            // Consul marks a folder with an empty value.
-            if key.ends_with(DELIMITER) && value.is_empty() {
-                continue;
-            }
-
-            let mut name = variable_name(&item.key);
-            if !args.keep_case {
-                name.make_ascii_uppercase();
-            }
-            if let Some(why) = reason_to_skip(&name, &args.allow_variable) {
-                self.warnings.entry(why).or_default().push(key);
-                continue;
-            }
-
-            if let Some(other) = keys_by_name.insert(name.clone(), key.clone()) {
-                let why = format!("`{other}` and `{key}` would both become {name}; rename or delete one");
-                return Err(CliError::Failed(why));
-            }
-
-            // An overridden value needs no warning.
-            self.misread.remove(&name);
-            if let Some(problem) = misreading_as_text(item) {
-                self.misread.insert(name.clone(), (problem, key));
-            }
-            self.variables.insert(name, OsString::from_vec(value));
-        }
-
-        if args.require_all && keys_by_name.is_empty() {
-            let why = if folder.items.is_empty() { "has no keys" } else { "has no key that can be used" };
-            return Err(CliError::Failed(format!("`{}` {why}, and --require-all is set", folder.prefix)));
-        }
-        Ok(())
-    }
-
-    /// Fails unless the kernel can pass the variables to a command.
-    fn check_values(&self) -> Result<(), String> {
-        let advice = "`balsa sync` can write such keys to files";
-        let mut total_bytes = 0;
-        for (name, value) in &self.variables {
-            let bytes = name.len() + value.len() + 2;
-            if value.as_encoded_bytes().contains(&0) {
-                return Err(format!("the variable {name} would contain a NUL byte; {advice}"));
-            }
-            if bytes > VARIABLE_BYTES_MAX {
-                return Err(format!("the variable {name} would exceed {VARIABLE_BYTES_MAX} bytes; {advice}"));
-            }
-            // The kernel also counts a pointer to each variable.
-            total_bytes += bytes + size_of::<usize>();
-        }
-
-        if total_bytes > TOTAL_BYTES_MAX {
-            return Err(format!("all variables together would exceed {TOTAL_BYTES_MAX} bytes; {advice}"));
-        }
-        Ok(())
+        let variables = variables(&folders, args).map_err(|error| CliError::Failed(format!("{error:#}")))?;
+        Ok(Environment { variables, folders })
     }
 }
 
-fn reason_to_skip(name: &str, allowed: &[String]) -> Option<&'static str> {
-    if !is_shell_variable(name) {
+fn variables(folders: &[Folder], args: &ExecArgs) -> anyhow::Result<BTreeMap<String, Option<OsString>>> {
+    let mut mistakes = Mistakes::default();
+    let mut settings = Settings::new();
+    for folder in folders {
+        let overlay = settings_of(folder, args, &mut mistakes)?;
+        layers::overlay(&mut settings, overlay, &mut mistakes);
+    }
+    ensure!(!settings.is_empty(), "no key starts with `{}`", args.prefixes.join("` or `"));
+
+    let variable = |Setting { name, item, .. }| {
+        (name, (!is_null(&item)).then(|| OsString::from_vec(keys::file_bytes(&item))))
+    };
+    let variables = settings.into_values().map(variable).collect();
+
+    let total_bytes = check_values(&variables, &mut mistakes);
+    mistakes.check()?;
+    ensure!(
+        total_bytes <= TOTAL_BYTES_MAX,
+        "all variables together would exceed {TOTAL_BYTES_MAX} bytes; `balsa sync` can write such keys to files"
+    );
+    Ok(variables)
+}
+
+fn settings_of(folder: &Folder, args: &ExecArgs, mistakes: &mut Mistakes) -> anyhow::Result<Settings> {
+    let mut items = Vec::from_iter(folder.items.iter().filter(|item| !keys::is_folder_marker(item)).cloned());
+    let is_optional = |optional: &String| optional == ANY_PREFIX || *optional == folder.prefix;
+    if items.is_empty() && !args.allow_empty.iter().any(is_optional) {
+        mistakes.add(EMPTY, &folder.prefix);
+    }
+    if args.dotnet {
+        items = scalars(&items, DELIMITER, |index| format!("{DELIMITER}{index}"))?;
+    }
+
+    let mut settings = Settings::new();
+    for item in items {
+        let key = format!("{}{}", folder.prefix, item.key);
+        let name = name_of(&item.key, args);
+        if let Some(problem) = problem_of(&name, args) {
+            mistakes.add(problem, &key);
+        }
+
+        // .NET ignores the case of names.
+        let identity = if args.dotnet { name.to_ascii_uppercase() } else { name.clone() };
+        if let Some(other) = settings.insert(identity, Setting { name, key: key.clone(), item }) {
+            mistakes.add(COLLISION, other.key);
+            mistakes.add(COLLISION, key);
+        }
+    }
+    Ok(settings)
+}
+
+fn name_of(key: &str, args: &ExecArgs) -> String {
+    if args.dotnet {
+        key.replace(['/', ':'], DOTNET_SEPARATOR)
+    } else if args.keep_case {
+        variable_name(key)
+    } else {
+        variable_name(key).to_ascii_uppercase()
+    }
+}
+
+/// Returns the reason why a key cannot set a variable.
+fn problem_of(name: &str, args: &ExecArgs) -> Option<&'static str> {
+    // The names of .NET's loggers have dots, which only a shell cannot pass on.
+    if !is_shell_variable(&variable_name(name)) {
         return Some(UNUSABLE);
     }
 
@@ -178,17 +141,37 @@ fn reason_to_skip(name: &str, allowed: &[String]) -> Option<&'static str> {
     let matches =
         |pattern: &str| pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start));
     let is_protected = PROTECTED.iter().flat_map(|line| line.split(' ')).any(matches);
-    let is_allowed = allowed.iter().any(|pattern| matches(&pattern.trim().to_ascii_uppercase()));
+    let is_allowed = args.allow_variable.iter().any(|pattern| matches(&pattern.trim().to_ascii_uppercase()));
     (is_protected && !is_allowed).then_some(NOT_ALLOWED)
+}
+
+/// Notes the variables that the kernel cannot pass to a command, and returns the size of all.
+fn check_values(variables: &BTreeMap<String, Option<OsString>>, mistakes: &mut Mistakes) -> usize {
+    let mut total_bytes = 0;
+    for (name, value) in variables {
+        let Some(value) = value else { continue };
+        let bytes = name.len() + value.len() + 2;
+        if value.as_encoded_bytes().contains(&0) {
+            mistakes.add(NUL_BYTE, name);
+        }
+        if bytes > VARIABLE_BYTES_MAX {
+            mistakes.add(TOO_LARGE, name);
+        }
+        // The kernel also counts a pointer to each variable.
+        total_bytes += bytes + size_of::<usize>();
+    }
+    total_bytes
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cli::args::{Args, Command};
+    use crate::cli::files::formats::parse;
     use crate::cli::files::value::{json_item, string};
     use clap::Parser as _;
     use serde_json::value::RawValue;
+    use std::path::Path;
 
     fn folder(prefix: &str, items: &[(&str, &str)]) -> Folder {
         let item = |(key, value): &(&str, &str)| json_item((*key).to_owned(), string(value).unwrap());
@@ -211,26 +194,49 @@ mod tests {
     fn a_later_folder_overrides_a_variable_but_a_key_of_the_same_folder_does_not() {
         let folders = [folder("a/", &[("db/host", "1"), ("port", "1")]), folder("b/", &[("db.host", "2")])];
         let variables = environment(&folders, "").unwrap().variables;
-        assert_eq!(variables["DB_HOST"], "2");
-        assert_eq!(variables["PORT"], "1");
+        assert_eq!([&variables["DB_HOST"], &variables["PORT"]], [&Some("2".into()), &Some("1".into())]);
 
         assert!(!is_usable(&[("db/host", "1"), ("db.host", "2")]));
     }
 
     #[test]
-    fn a_list_an_object_or_null_gets_a_warning_unless_it_is_overridden() {
-        let values = [("list", "[1]"), ("none", "null"), ("object", "{}"), ("old", "[1]"), ("port", "80")];
+    fn null_unsets_a_variable_and_dotnet_gets_one_for_each_field() {
+        let values = [("Db/Host", "null"), ("Log", r#"{"a.b":1,"List":["x"]}"#)];
         let items = values
             .map(|(key, json)| json_item(key.to_owned(), RawValue::from_string(json.to_owned()).unwrap()));
-        let base = Folder { prefix: "a/".to_owned(), items: items.to_vec() };
-        let overlay = folder("b/", &[("old", "1,2"), ("text", "[1]")]);
+        let folders = [Folder { prefix: "a/".to_owned(), items: items.to_vec() }];
 
-        let environment = environment(&[base, overlay], "").unwrap();
-        assert_eq!(environment.variables["LIST"], "[1]");
+        let listed = |flags| format!("{:?}", environment(&folders, flags).unwrap().variables);
+        assert_eq!(listed(""), r#"{"DB_HOST": None, "LOG": Some("{\"a.b\":1,\"List\":[\"x\"]}")}"#);
         assert_eq!(
-            Vec::from_iter(environment.warnings.into_values().flatten()),
-            ["a/list", "a/object", "a/none"]
+            listed("--dotnet"),
+            r#"{"Db__Host": None, "Log__List": None, "Log__List__0": Some("x"), "Log__a.b": Some("1")}"#
         );
+    }
+
+    #[test]
+    fn no_value_of_an_earlier_folder_survives_its_overlay() {
+        let layered = |base: &str, overlay: &str, flags| {
+            let folders = [base, overlay].map(|json| Folder {
+                prefix: "a/".to_owned(),
+                items: parse(json, Path::new("a.json"), None).unwrap().items,
+            });
+            let variables = environment(&folders, flags).ok()?.variables.into_iter();
+            let set = variables.filter_map(|(name, value)| Some(format!("{name}={}", value?.display())));
+            Some(Vec::from_iter(set).join(" "))
+        };
+
+        for (base, overlay, flags, expected) in [
+            (r#"{"db/host":1,"db_pool":1}"#, r#"{"db":null}"#, "", Some("DB_POOL=1")),
+            (r#"{"db/host":1}"#, r#"{"db":{"host":2}}"#, "", None),
+            (r#"{"db":{"host":1}}"#, r#"{"db/host":2}"#, "", None),
+            (r#"{"db/host":1}"#, r#"{"db":{"a/b":2}}"#, "", Some(r#"DB={"a/b":2} DB_HOST=1"#)),
+            (r#"{"Db":{"Host":1,"Port":1}}"#, r#"{"db/host":2}"#, "--dotnet", Some("Db__Port=1 db__host=2")),
+            (r#"{"Db":{"Host":1}}"#, r#"{"Db":null}"#, "--dotnet", Some("")),
+            (r#"{"A":[1,1],"B":[1]}"#, r#"{"A":[2],"B":[]}"#, "--dotnet", Some("A__0=2")),
+        ] {
+            assert_eq!(layered(base, overlay, flags).as_deref(), expected, "{base} {overlay}");
+        }
     }
 
     #[test]
@@ -253,20 +259,22 @@ mod tests {
             ("1st", "--allow-variable 1st", false),
             ("a=b", "", false),
         ] {
-            // Without any variable, there is no environment.
-            assert_eq!(environment(&[folder("a/", &[(key, "1")])], flags).is_ok(), is_set, "{key} {flags}");
+            assert_eq!(
+                environment(&[folder("a/", &[(key, "1"), ("other", "1")])], flags).is_ok(),
+                is_set,
+                "{key} {flags}"
+            );
         }
     }
 
     #[test]
-    fn only_a_prefix_that_had_keys_counts_as_emptied() {
-        let with = |second: &[(&str, &str)], third: &[(&str, &str)]| {
-            environment(&[folder("a/", &[("x", "1")]), folder("b/", second), folder("c/", third)], "")
-                .unwrap()
-        };
-        let before = with(&[("x", "2")], &[]);
-        assert!(with(&[("x", "3")], &[]).check_none_emptied(&before).is_ok());
-        assert!(with(&[], &[]).check_none_emptied(&before).is_err());
+    fn an_empty_prefix_must_be_allowed() {
+        let folders = [folder("a/", &[("x", "1")]), folder("b/", &[("", "")])];
+        assert!(environment(&folders, "").is_err());
+        assert!(environment(&folders, "--allow-empty").is_ok());
+        assert!(environment(&folders, "--allow-empty=b/").is_ok());
+        assert!(environment(&folders, "--allow-empty=c/").is_err());
+        assert!(environment(&folders[1..], "--allow-empty").is_err());
     }
 
     #[test]

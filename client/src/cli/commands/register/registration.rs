@@ -58,7 +58,7 @@ impl<'a> Registration<'a> {
         output: &'a Output,
         args: &'a RegisterArgs,
     ) -> Result<Self, CliError> {
-        let value = value::json(args.value.clone().into_bytes(), value::QUOTE_IT)?;
+        let value = value::argument(&args.value)?;
         Ok(Registration {
             client,
             output,

@@ -2,7 +2,7 @@
 
 use crate::cli::args::{FileFormat, SyncArgs};
 use crate::cli::error::CliError;
-use crate::cli::files::formats::{self, Warnings};
+use crate::cli::files::formats;
 use crate::cli::files::synced_directory::Files;
 use crate::cli::requests::keys;
 use crate::{Client, Snapshot};
@@ -13,19 +13,13 @@ pub(super) enum Contents {
     Directory(Files),
 }
 
-pub(super) struct Rendered {
-    pub(super) contents: Contents,
-    /// The entries that readers of the file would not get as they are stored, in key order.
-    pub(super) warnings: Warnings,
-}
-
 /// Returns the file for a snapshot, or the input of `--render`. Returns `None` if keys are required and
 /// missing.
 pub(super) async fn render(
     client: &Client,
     args: &SyncArgs,
     snapshot: &Snapshot,
-) -> Result<Option<Rendered>, CliError> {
+) -> Result<Option<Contents>, CliError> {
     let SyncArgs { prefix, file, format, nested, raw, allow_empty, .. } = args;
     if *raw {
         let contents = match snapshot.items.get("") {
@@ -33,7 +27,7 @@ pub(super) async fn render(
             None if *allow_empty => Contents::File(Vec::new()),
             None => return Ok(None),
         };
-        return Ok(Some(Rendered { contents, warnings: Warnings::new() }));
+        return Ok(Some(contents));
     }
 
     if snapshot.items.keys().any(|name| name.contains(char::REPLACEMENT_CHARACTER)) {
@@ -60,7 +54,7 @@ pub(super) async fn render(
             let bytes = bytes_of(client, &snapshot.items[&name]).await;
             files.insert(name, bytes);
         }
-        return Ok(Some(Rendered { contents: Contents::Directory(files), warnings: Warnings::new() }));
+        return Ok(Some(Contents::Directory(files)));
     }
 
     if let Some(item) = items.iter().find(|item| item.value.is_none()) {
@@ -75,8 +69,7 @@ pub(super) async fn render(
     let format = format.or(by_name).unwrap_or(FileFormat::Json);
     let text =
         formats::write(&items, format, *nested).map_err(|error| CliError::Failed(format!("{error:#}")))?;
-    let warnings = formats::misreadings(&items, format);
-    Ok(Some(Rendered { contents: Contents::File(text.into_bytes()), warnings }))
+    Ok(Some(Contents::File(text.into_bytes())))
 }
 
 /// Returns a string without its quotes, and any other value as it was stored.

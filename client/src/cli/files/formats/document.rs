@@ -7,7 +7,6 @@ use anyhow::{Context as _, ensure};
 use balsa_wire::kv::Item;
 use serde_json::value::RawValue;
 
-#[derive(PartialEq)]
 pub(super) enum Document {
     Object(Vec<(String, Document)>),
     List(Vec<Document>),

@@ -1,42 +1,39 @@
 //! The `env` file format: `KEY=VALUE` lines. Every value becomes a string.
 //!
-//! The output is safe to source in a POSIX shell. The input may have comments, `export` and quotes; variables
-//! are not expanded. Syntax that shells, dotenv libraries and Docker read in different ways is rejected.
+//! The output is safe to source in a POSIX shell. The input may have comments, `export`, quotes and references to
+//! its own variables. Syntax that shells, dotenv libraries and Docker read in different ways is rejected.
 
-use super::{CUT_AT_COMMENT, Warnings, is_doubtful_comment, value_json};
+mod values;
+
+pub(super) use values::Reference;
+
+use super::{is_null, value_json};
+use crate::cli::files::mistakes::Mistakes;
 use crate::cli::files::value::{json_item, string};
-use anyhow::{anyhow, bail};
+use anyhow::anyhow;
 use balsa_wire::kv::Item;
+use values::{Variables, Written};
 
 const LINE_ENDS: [char; 2] = ['\n', '\r'];
 /// The characters that a shell needs escaped in double quotes.
 const ESCAPED: [char; 4] = ['"', '\\', '$', '`'];
 
-// `envsubst` is no remedy: it empties the variables that the file itself sets, and ignores single quotes.
-const UNEXPANDED: &str = "variables such as ${NAME} are stored unexpanded; replace them with their values, \
-                          or use single quotes if the $ is literal";
-const HASH: &str = "stored whole, but Node ends this value at the #; put it in single quotes, or in double \
-                    quotes if it has an apostrophe";
-const BACKTICKS: &str = "stored with its backticks, which Node reads as quotes; replace them with single \
-                         quotes, or with double quotes if it has an apostrophe; to keep them, put quotes \
-                         around them";
-const ESCAPE: &str = "dotenv libraries disagree about \\t and \\r, which are stored as a tab and as typed; \
-                      write the character itself, or use single quotes to keep the backslash";
+const NESTED_NAME: &str =
+    "not the name of a variable; --nested writes db/host as DB_HOST, and --format json takes any name";
+const INVALID_NAME: &str = "not the name of a variable; rename or delete the key, or use --format json";
 
+/// Writes a line for each value but `null`, which leaves its variable unset.
 pub(super) fn write(items: &[Item]) -> anyhow::Result<String> {
-    let line = |item: &Item| {
+    let mut mistakes = Mistakes::default();
+    let mut text = String::new();
+    for item in items.iter().filter(|item| !is_null(item)) {
         if !is_shell_variable(&item.key) {
-            let advice = if is_shell_variable(&variable_name(&item.key)) {
-                "--nested writes db/host as DB_HOST"
-            } else {
-                "rename or delete the key"
-            };
-            let name = item.key.escape_debug();
-            bail!("`{name}` cannot be the name of a variable; {advice}, or use --format json for any name");
+            let can_nest = is_shell_variable(&variable_name(&item.key));
+            mistakes.add(if can_nest { NESTED_NAME } else { INVALID_NAME }, &item.key);
         }
-        Ok(format!("{}={}\n", item.key, quoted(&text_of(item))))
-    };
-    items.iter().map(line).collect()
+        text += &format!("{}={}\n", item.key, quoted(&text_of(item)));
+    }
+    mistakes.check().map(|()| text)
 }
 
 /// Returns an item's value as it appears in an env file: the contents of a string, or any other value as
@@ -45,58 +42,26 @@ pub(super) fn text_of(item: &Item) -> String {
     item.json::<String>().unwrap_or_else(|_| value_json(item))
 }
 
-pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<Item>> {
+/// Parses a file. The variables whose values are in doubt are added to `mistakes`.
+pub(super) fn read(
+    text: &str,
+    references: &mut Vec<Reference>,
+    mistakes: &mut Mistakes,
+) -> anyhow::Result<Vec<Item>> {
+    let mut variables = Variables::new(references);
     let mut items = Vec::new();
-    let mut rest = text.trim_start();
-    while !rest.is_empty() {
-        if rest.starts_with('#') {
-            rest = split_line(rest).1.trim_start();
-            continue;
+    for Assignment { name, value, .. } in assignments(text)? {
+        match variables.assign(name, value) {
+            Ok(value) => items.push(json_item(name.to_owned(), string(value)?)),
+            Err(problem) => mistakes.add(problem, name),
         }
-
-        let (item, after) = assignment(rest).map_err(|why| {
-            let before = &text[..text.len() - rest.len()];
-            anyhow!("line {} {why}", before.replace("\r\n", "\n").matches(LINE_ENDS).count() + 1)
-        })?;
-
-        let source = &rest[..rest.len() - after.len()];
-        let value = text_of(&item);
-        if value.contains('$') && has_variable(source) {
-            warnings.entry(UNEXPANDED).or_default().push(item.key.clone());
-        }
-        if let Some(problem) = ambiguity(source, &value) {
-            warnings.entry(problem).or_default().push(item.key.clone());
-        }
-
-        items.push(item);
-        rest = after.trim_start();
     }
     Ok(items)
 }
 
-/// Returns whether a shell would expand something in an assignment.
-fn has_variable(assignment: &str) -> bool {
-    let written = assignment.split_once('=').unwrap_or_default().1.trim_start();
-    let without_escapes = written.replace(r"\\", "").replace(r"\$", "");
-    let starts_expansion =
-        |after: &str| after.starts_with(|c: char| c.is_ascii_alphabetic() || "{(_".contains(c));
-    !without_escapes.starts_with('\'') && without_escapes.split('$').skip(1).any(starts_expansion)
-}
-
-/// Returns the warning for an assignment whose author may have meant another value than `value`.
-fn ambiguity(assignment: &str, value: &str) -> Option<&'static str> {
-    let written = assignment.split_once('=').unwrap_or_default().1.trim_start();
-    match written.chars().next() {
-        Some('\'') => None,
-        Some('"') => {
-            let has_escaped_tab = value.contains('\t') && !written.contains('\t');
-            let has_escaped_return = value.contains(r"\r") && written.replace(r"\\", "").contains(r"\r");
-            (has_escaped_tab || has_escaped_return).then_some(ESCAPE)
-        }
-        Some('`') => Some(BACKTICKS),
-        _ if written.strip_prefix(value).is_some_and(is_doubtful_comment) => Some(CUT_AT_COMMENT),
-        _ => value.contains('#').then_some(HASH),
-    }
+/// Returns whether a text of unknown format is an env file. TOML and INI have spaces around their `=`.
+pub(super) fn is_recognized(text: &str) -> bool {
+    assignments(text).is_ok_and(|all| all.iter().all(|assignment| !assignment.has_spaces))
 }
 
 /// Replaces the separators in a key with underscores.
@@ -107,14 +72,6 @@ pub(in crate::cli) fn variable_name(key: &str) -> String {
 pub(in crate::cli) fn is_shell_variable(name: &str) -> bool {
     name.starts_with(|c: char| !c.is_ascii_digit())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-}
-
-/// Returns whether a value has no spelling that shells, Node and python-dotenv all read correctly.
-pub(super) fn is_ambiguous(value: &str) -> bool {
-    // Even in single quotes, python-dotenv expands `${NAME}` and decodes `\\`.
-    value.contains('\'') && value.contains(ESCAPED)
-        || value.ends_with('\\')
-        || [r"\\", "${", "\r"].iter().any(|part| value.contains(part))
 }
 
 /// Quotes a value for a shell, and for other readers too if one spelling suits them all. Docker's
@@ -147,70 +104,78 @@ fn split_line(text: &str) -> (&str, &str) {
     text.split_once(LINE_ENDS).unwrap_or((text, ""))
 }
 
+struct Assignment<'a> {
+    name: &'a str,
+    value: Written<'a>,
+    /// Whether there is a space before the `=`.
+    has_spaces: bool,
+}
+
+fn assignments(text: &str) -> anyhow::Result<Vec<Assignment<'_>>> {
+    let mut all = Vec::new();
+    let mut rest = text.trim_start();
+    while !rest.is_empty() {
+        if rest.starts_with('#') {
+            rest = split_line(rest).1.trim_start();
+            continue;
+        }
+
+        let (found, after) = assignment(rest).map_err(|why| {
+            let before = &text[..text.len() - rest.len()];
+            anyhow!("line {} {why}", before.replace("\r\n", "\n").matches(LINE_ENDS).count() + 1)
+        })?;
+        all.push(found);
+        rest = after.trim_start();
+    }
+    Ok(all)
+}
+
 /// Parses the assignment at the start of `text`, and returns it with the remaining text.
-fn assignment(text: &str) -> Result<(Item, &str), &'static str> {
-    const MALFORMED: &str = "is not KEY=VALUE";
-    let (name, rest) = text.split_once('=').filter(|(name, _)| !name.contains(LINE_ENDS)).ok_or(MALFORMED)?;
-    let name = name.strip_prefix("export ").unwrap_or(name).trim();
+fn assignment(text: &str) -> Result<(Assignment<'_>, &str), &'static str> {
+    const MALFORMED: &str = "is not KEY=VALUE; --format names another format";
+    let (start, rest) =
+        text.split_once('=').filter(|(name, _)| !name.contains(LINE_ENDS)).ok_or(MALFORMED)?;
+    let name = start.strip_prefix("export ").unwrap_or(start).trim();
     if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c)) {
         return Err(MALFORMED);
     }
 
-    let start = rest.trim_start_matches([' ', '\t']);
-    let (value, rest) = match start.chars().next() {
+    let unindented = rest.trim_start_matches([' ', '\t']);
+    let (value, rest) = match unindented.chars().next() {
         Some(quote @ ('"' | '\'')) => {
-            let (value, rest) = unquoted(&start[1..], quote).ok_or("begins a quote that is not closed")?;
+            let (inside, rest) =
+                split_at_quote(&unindented[1..], quote).ok_or("begins a quote that is not closed")?;
             let (trailer, rest) = split_line(rest);
-            if !without_comment(trailer).is_empty() {
+            if !split_comment(trailer).0.is_empty() {
                 return Err("has text after the closing quote; put the whole value in one pair of quotes");
             }
-            (value, rest)
+            (if quote == '"' { Written::DoubleQuoted(inside) } else { Written::SingleQuoted(inside) }, rest)
         }
         _ => {
             let (line, rest) = split_line(rest);
-            (bare(without_comment(line))?.to_owned(), rest)
+            let (text, comment) = split_comment(line);
+            (Written::Bare { text, comment }, rest)
         }
     };
-    Ok((json_item(name.to_owned(), string(&value).map_err(|_| MALFORMED)?), rest))
+    Ok((Assignment { name, value, has_spaces: start.ends_with([' ', '\t']) }, rest))
 }
 
-fn without_comment(line: &str) -> &str {
-    let comment = line.match_indices('#').find(|(at, _)| line[..*at].ends_with([' ', '\t']));
-    comment.map_or(line, |(at, _)| &line[..at]).trim()
-}
-
-/// Validates an unquoted value of an env file. Backslashes are literal, as in Windows paths, unless they were
-/// clearly meant as escapes.
-fn bare(value: &str) -> Result<&str, &'static str> {
-    let is_escape = |after: &str| match after.as_bytes() {
-        [b'u', digits @ ..] => digits.get(..4).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)),
-        _ => after.starts_with([':', '=', ' ', '#', '!', '"', '\'']),
-    };
-    if value.ends_with('\\') {
-        Err("ends with a backslash, which continues the line in some formats; put the value in single quotes")
-    } else if value.split('\\').skip(1).any(is_escape) {
-        Err(
-            "has an escape of a shell or of Java properties; write the value in quotes and without escapes, or use --format properties",
-        )
-    } else {
-        Ok(value)
+/// Splits the rest of a line into its trimmed text, and the comment after the `#`.
+fn split_comment(line: &str) -> (&str, Option<&str>) {
+    match line.match_indices('#').find(|(at, _)| line[..*at].ends_with([' ', '\t'])) {
+        Some((at, _)) => (line[..at].trim(), Some(&line[at + 1..])),
+        None => (line.trim(), None),
     }
 }
 
-/// Splits a quoted value of an env file at its closing quote, and returns the value and the remaining text.
-fn unquoted(text: &str, quote: char) -> Option<(String, &str)> {
-    let mut value = String::new();
-    let mut chars = text.chars();
+/// Splits a text at its closing quote.
+fn split_at_quote(text: &str, quote: char) -> Option<(&str, &str)> {
+    let mut chars = text.char_indices();
     loop {
         match chars.next()? {
-            c if c == quote => return Some((value, chars.as_str())),
-            '\\' if quote == '"' => match chars.next()? {
-                'n' => value.push('\n'),
-                't' => value.push('\t'),
-                c @ ('"' | '\\' | '$' | '`') => value.push(c),
-                c => value.extend(['\\', c]),
-            },
-            c => value.push(c),
+            (at, c) if c == quote => return Some((&text[..at], &text[at + 1..])),
+            (_, '\\') if quote == '"' => drop(chars.next()),
+            _ => {}
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Files of other programs. Exports of Consul and etcd are loaded. Other well-known formats are rejected by
 //! name, because reading them as a JSON object would succeed with the wrong keys or values.
 
-use super::{PLAIN_TEXT, Warnings};
+use super::{PLAIN_TEXT, Parsed};
+use crate::cli::args::{FileFormat, Hazard};
+use crate::cli::files::mistakes::Mistakes;
 use crate::cli::files::value::{json_item, string};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use balsa_wire::base64;
@@ -16,12 +18,11 @@ const FOREIGN_LEASE: u64 = u64::MAX;
 // The filter keeps a folder's marker an empty string, where `from_entries` alone would make it null.
 const UNENCODED_ADVICE: &str = "encode it with `printf %s VALUE | base64`, or, if no value in the file is \
                                 encoded, convert the file with `jq 'from_entries | (.[] | nulls) = \"\"'`";
-const FLAGS: &str = "imported without Consul's flags, which Balsa cannot store";
-const NO_VALUE: &str = "stored empty, because the entry has no field `value`";
-const NOT_TEXT: &str = "decoded from base64 to bytes that are not text; if the file has the value itself, \
-                        encode it with `printf %s VALUE | base64`";
-const LINE_BREAK: &str = "ends with a line break, as after `echo VALUE | base64`; to omit it, encode the \
-                          value with `printf %s VALUE | base64`";
+const FLAGS: &str = "has flags of Consul, which Balsa cannot store";
+const NO_VALUE: &str = "has no field `value`, so it would be empty";
+const UNENCODED: &str = "looks like a word instead of base64, and is not text once decoded; encode it with `printf %s VALUE | base64`";
+/// The length up to which letters and digits are more likely a word than the base64 of a binary value.
+const WORD_BYTES_MAX: usize = 16;
 
 type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
@@ -59,22 +60,21 @@ struct EtcdEntry {
 }
 
 /// Loads another store's export. Returns `None` if the file is in no known foreign format.
-pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Option<Vec<Item>>> {
+pub(super) fn read(text: &str) -> anyhow::Result<Option<Parsed>> {
     if let Ok(fields) = serde_json::from_str::<Fields<'_>>(text) {
         if fields.get("header").is_some_and(|header| has_fields(header, &["cluster_id"])) {
             return etcd(text)
-                .map(Some)
+                .map(|items| Some(Parsed::new(FileFormat::Items, items)))
                 .map_err(|error| anyhow!("this looks like the output of etcdctl, but {error:#}"));
         }
         reject_envelope(text, "json")?;
     }
 
-    let is_array = serde_json::from_str::<Vec<&RawValue>>(text).is_ok();
-    if is_array || looks_like_consul(text) { consul(text, warnings).map(Some) } else { Ok(None) }
+    if looks_like_consul(text) { consul(text).map(Some) } else { Ok(None) }
 }
 
 /// Returns whether a text is meant as an array of objects with keys, even if it has a syntax error.
-pub(super) fn looks_like_consul(text: &str) -> bool {
+fn looks_like_consul(text: &str) -> bool {
     let elements = text.trim_start().strip_prefix('[').unwrap_or_default();
     elements.trim_start().starts_with('{') && (text.contains("\"key\"") || text.contains("\"Key\""))
 }
@@ -89,7 +89,7 @@ pub(super) fn reject_envelope(object: &str, format: &str) -> anyhow::Result<()> 
     }
 }
 
-fn consul(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<Item>> {
+fn consul(text: &str) -> anyhow::Result<Parsed> {
     let entries: Vec<ConsulEntry> = serde_json::from_str(text).map_err(|error| {
         let advice = if looks_like_consul(text) && has_typed_value(text) {
             format!("; a value is not a string, so {UNENCODED_ADVICE}")
@@ -98,7 +98,12 @@ fn consul(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<Item>> {
         };
         anyhow!("this JSON array is not the output of `consul kv export`: {error}{advice}")
     })?;
-    entries.into_iter().map(|entry| consul_item(entry, warnings)).collect()
+
+    let mut doubts = Mistakes::default();
+    let items = entries.into_iter().map(|entry| consul_item(entry, &mut doubts));
+    let mut parsed = Parsed::new(FileFormat::Items, items.collect::<anyhow::Result<_>>()?);
+    parsed.hazards.extend(doubts.sentences().map(|why| (Hazard::ConsulEntry, why)));
+    Ok(parsed)
 }
 
 /// Returns whether an entry of a JSON array has a value that is neither a string nor null.
@@ -108,11 +113,14 @@ fn has_typed_value(text: &str) -> bool {
     values.any(|value| serde_json::from_str::<Option<String>>(value.get()).is_err())
 }
 
-/// Decodes an entry as `consul kv import` does, and warns about the mistakes of files that are written by
+/// Decodes an entry as `consul kv import` does, and notes the mistakes of files that are written by
 /// hand.
-fn consul_item(entry: ConsulEntry, warnings: &mut Warnings) -> anyhow::Result<Item> {
+fn consul_item(entry: ConsulEntry, doubts: &mut Mistakes) -> anyhow::Result<Item> {
     let ConsulEntry { key, flags, value, session } = entry;
     let lacks_value = value.is_none() && !key.ends_with('/');
+    let is_word = value
+        .as_ref()
+        .is_some_and(|value| value.len() <= WORD_BYTES_MAX && value.chars().all(char::is_alphanumeric));
 
     // The `base64` command wraps its output, and Consul skips those line breaks.
     let encoded = value.map(|value| value.replace(['\r', '\n'], ""));
@@ -134,15 +142,13 @@ fn consul_item(entry: ConsulEntry, warnings: &mut Warnings) -> anyhow::Result<It
         );
     }
 
-    let is_echoed = text.as_ref().is_some_and(|text| text.ends_with('\n') && text.lines().count() == 1);
     let problems = [
         (flags.is_some_and(|flags| flags != 0), FLAGS),
         (lacks_value, NO_VALUE),
-        (text.is_none(), NOT_TEXT),
-        (is_echoed, LINE_BREAK),
+        (is_word && text.is_none(), UNENCODED),
     ];
     for (_, problem) in problems.into_iter().filter(|(applies, _)| *applies) {
-        warnings.entry(problem).or_default().push(item.key.clone());
+        doubts.add(problem, &item.key);
     }
 
     let content_type = if item.value.is_some() { PLAIN_TEXT } else { "application/octet-stream" };

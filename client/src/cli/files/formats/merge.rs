@@ -1,12 +1,19 @@
 //! Overlays, which are merged as Helm merges values: mappings field by field, while any other value replaces
 //! the earlier one, and `null` removes it.
 
+use super::env::Reference;
 use super::{DEPTH_MAX, Parsed, is_nested, object};
+use crate::cli::files::mistakes::Mistakes;
 use crate::cli::files::value::json_item;
+use crate::cli::requests::keys::is_same;
 use anyhow::ensure;
 use balsa_wire::kv::Item;
 use indexmap::IndexMap;
 use serde_json::value::RawValue;
+use std::collections::{HashMap, HashSet};
+
+const OUTDATED: &str =
+    "contains an earlier value of a variable that this overlay changes; set it in the overlay too";
 
 /// Merges `overlay` over `base`.
 pub(in crate::cli) fn merge(mut base: Parsed, overlay: Parsed) -> anyhow::Result<Parsed> {
@@ -15,14 +22,32 @@ pub(in crate::cli) fn merge(mut base: Parsed, overlay: Parsed) -> anyhow::Result
         "an overlay needs the format of the first file; only JSON, YAML and TOML can be mixed"
     );
 
-    for (problem, keys) in overlay.warnings {
-        base.warnings.entry(problem).or_default().extend(keys);
-    }
+    check_references(&base, &overlay)?;
+
+    let overlay_keys: HashSet<&String> = overlay.items.iter().map(|item| &item.key).collect();
+    base.references.retain(|reference| !overlay_keys.contains(&reference.user));
+    base.references.extend(overlay.references);
+    base.hazards.extend(overlay.hazards);
     Ok(Parsed { items: merge_fields(base.items, overlay.items, 1)?, ..base })
 }
 
+/// Fails if the overlay changes a variable whose old value would remain inside another one.
+fn check_references(base: &Parsed, overlay: &Parsed) -> anyhow::Result<()> {
+    let [old, new] = [base, overlay]
+        .map(|file| HashMap::<&String, &Item>::from_iter(file.items.iter().map(|item| (&item.key, item))));
+
+    let mut mistakes = Mistakes::default();
+    for Reference { user, source } in &base.references {
+        let is_changed = new.get(source).zip(old.get(source)).is_some_and(|(new, old)| !is_same(new, old));
+        if is_changed && !new.contains_key(user) {
+            mistakes.add(OUTDATED, user);
+        }
+    }
+    mistakes.check()
+}
+
 /// Merges the fields of two objects. Fields keep the position of their first appearance.
-fn merge_fields(base: Vec<Item>, overlay: Vec<Item>, depth: usize) -> anyhow::Result<Vec<Item>> {
+pub(super) fn merge_fields(base: Vec<Item>, overlay: Vec<Item>, depth: usize) -> anyhow::Result<Vec<Item>> {
     ensure!(depth <= DEPTH_MAX, "the depth is limited to {DEPTH_MAX} levels");
 
     // A field that the overlay removes is `None` until the end.
@@ -56,7 +81,7 @@ fn json_of(item: &Item) -> Option<&str> {
 mod tests {
     use super::*;
     use crate::cli::args::FileFormat::{self, Env, Json, Properties, Toml, Yaml};
-    use crate::cli::files::formats::{DUPLICATE, parse};
+    use crate::cli::files::formats::parse;
     use std::path::Path;
 
     fn parsed(text: &str, format: FileFormat) -> Parsed {
@@ -102,9 +127,11 @@ mod tests {
     }
 
     #[test]
-    fn the_warnings_of_both_files_are_kept() {
-        let merged = merge_json(r#"{"a":1,"a":2}"#, r#"{"b":1,"b":2}"#).unwrap();
-        assert_eq!(merged.warnings[DUPLICATE], ["a", "b"]);
+    fn an_overlay_leaves_no_old_value_inside_another_variable() {
+        let merged = |overlay| merge(parsed("HOST=staging\nURL=db://${HOST}", Env), parsed(overlay, Env));
+        assert!(merged("HOST=production").is_err_and(|error| error.to_string().starts_with("`URL`")));
+        assert!(merged("HOST=production\nURL=db://${HOST}").is_ok());
+        assert!(merged("HOST=staging").is_ok());
     }
 
     #[test]

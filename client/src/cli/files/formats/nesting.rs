@@ -1,37 +1,29 @@
 //! Conversion between keys such as `db/host` and a file's own hierarchy: nested objects, dots in properties,
 //! or underscores in variables.
 
-use super::{DEPTH_MAX, EXPANDED_BYTES_MAX, Warnings, object, value_json, variable_name};
+use super::document::Document;
+use super::merge::merge_fields;
+use super::{DEPTH_MAX, EXPANDED_BYTES_MAX, is_null, object, value_json, variable_name};
 use crate::cli::args::FileFormat;
-use crate::cli::files::value::json_item;
+use crate::cli::files::mistakes::Mistakes;
+use crate::cli::files::value::{json_item, string};
 use crate::cli::output::terminal::compact;
+use crate::cli::requests::keys::is_folder_marker;
 use anyhow::{bail, ensure};
 use balsa_wire::kv::Item;
 use serde_json::value::RawValue;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-const ORDER: &str =
-    "separate keys are sorted by name, so this mapping loses its order; without --flatten, it stays";
-const SLASH: &str = "the slash in this name becomes a level, so --nested gives another structure; without --flatten, it stays";
+const SLASH: &str = "the slash would become a dot; store this file without --flatten";
+const KEY_AND_FOLDER: &str = "both a value and a folder, so it cannot be nested; delete one of them";
+const COLLISION: &str = "two different names would both become this one; rename or delete one";
 
-/// Replaces each non-empty object with one item for each of its fields, recursively.
-pub(super) fn flatten(
-    items: Vec<Item>,
-    format: FileFormat,
-    warnings: &mut Warnings,
-) -> anyhow::Result<Vec<Item>> {
-    let mut check_name = |name: &str, key: &str| {
-        if name.contains('/') {
-            warnings.entry(SLASH).or_default().push(key.to_owned());
-        }
-    };
-    for item in &items {
-        check_name(&item.key, &item.key);
-    }
-
+/// Replaces each non-empty object with one item for each of its fields, recursively. A field with a slash in
+/// its name stays in its object, because the slash would become a level.
+pub(super) fn flatten(items: Vec<Item>, format: FileFormat) -> anyhow::Result<Vec<Item>> {
     match format {
         FileFormat::Env | FileFormat::Items => bail!("only json, yaml, toml and properties can be flattened"),
-        FileFormat::Properties => return Ok(renamed(&items, |key| key.replace('.', "/"))),
+        FileFormat::Properties => return flatten_properties(&items),
         FileFormat::Json | FileFormat::Yaml | FileFormat::Toml => {}
     }
 
@@ -39,61 +31,110 @@ pub(super) fn flatten(
     let mut level = items;
     let mut leaves = Vec::new();
     let mut key_bytes = 0;
-    let mut reordered = Vec::new();
     for _ in 0..DEPTH_MAX {
         for item in std::mem::take(&mut level) {
-            if !is_split(&item, format) {
+            let mut fields = fields_of(&item)?.unwrap_or_default();
+            let staying = Vec::from_iter(fields.extract_if(.., |field| field.key.contains('/')));
+            if fields.is_empty() {
                 leaves.push(item);
                 continue;
             }
-
-            let fields = object::read(&value_json(&item))?;
-            if !fields.is_sorted_by_key(|field| &field.key) {
-                reordered.push(item.key.clone());
+            if !staying.is_empty() {
+                leaves.push(json_item(item.key.clone(), RawValue::from_string(object::join(&staying))?));
             }
+
             for field in fields {
                 // Each field repeats the name of its object, so a small file can expand to very many bytes.
                 key_bytes += item.key.len() + field.key.len();
                 ensure!(key_bytes <= EXPANDED_BYTES_MAX, "the flattened keys exceed 64 MiB");
-                let key = format!("{}/{}", item.key, field.key);
-                check_name(&field.key, &key);
-                level.push(Item { key, ..field });
+                level.push(Item { key: format!("{}/{}", item.key, field.key), ..field });
             }
         }
     }
     ensure!(level.is_empty(), "the depth is limited to {DEPTH_MAX} levels");
-
-    if !reordered.is_empty() {
-        warnings.insert(ORDER, reordered);
-    }
     ensure_distinct(leaves)
 }
 
-/// Returns whether [`flatten`] turns an item into other keys.
-pub(in crate::cli) fn is_split(item: &Item, format: FileFormat) -> bool {
-    match format {
-        FileFormat::Properties => return item.key.contains('.'),
-        FileFormat::Env => return false,
-        _ => {}
+fn flatten_properties(items: &[Item]) -> anyhow::Result<Vec<Item>> {
+    let mut mistakes = Mistakes::default();
+    for item in items.iter().filter(|item| item.key.contains('/')) {
+        mistakes.add(SLASH, &item.key);
     }
-
-    let fields = item.value.as_ref().and_then(|value| value.get().strip_prefix('{'));
-    fields.is_some_and(|fields| fields.trim_start().starts_with('"'))
+    mistakes.check().map(|()| renamed(items, |key| key.replace('.', "/")))
 }
 
-/// Gathers the keys of each folder into one object.
+/// Gathers the keys of each folder into one object. An empty section gives way to the keys below it.
 pub(super) fn nest(items: &[Item], format: FileFormat) -> anyhow::Result<Vec<Item>> {
+    let keys: BTreeSet<&str> = items.iter().map(|item| item.key.as_str()).collect();
+    let is_filled_section = |item: &Item| {
+        let folder = format!("{}/", item.key);
+        is_empty(item) && keys.range(folder.as_str()..).next().is_some_and(|key| key.starts_with(&folder))
+    };
+    let items = items.iter().filter(|item| !is_folder_marker(item) && !is_filled_section(item));
+    let items = Vec::from_iter(items.cloned());
+
     match format {
         FileFormat::Items => bail!("the format items cannot be nested"),
-        FileFormat::Env => ensure_distinct(renamed(items, |key| variable_name(key).to_ascii_uppercase())),
-        FileFormat::Properties => ensure_distinct(renamed(items, |key| key.replace('/', "."))),
-        FileFormat::Json | FileFormat::Yaml | FileFormat::Toml => nest_folder(items.to_vec(), ""),
+        FileFormat::Env => ensure_distinct(renamed(&items, |key| variable_name(key).to_ascii_uppercase())),
+        FileFormat::Properties => {
+            let dotted = renamed(&items, |key| key.replace('/', "."));
+            ensure_distinct(scalars(&dotted, ".", |index| format!("[{index}]"))?)
+        }
+        FileFormat::Json | FileFormat::Yaml | FileFormat::Toml => {
+            let mut mistakes = Mistakes::default();
+            let fields = nest_folder(items, "", &mut mistakes)?;
+            mistakes.check().map(|()| fields)
+        }
     }
+}
+
+/// Replaces each object and list with the scalars in it. Their names continue with `separator` and a field's
+/// name, or with the suffix for an `element`. A list also leaves a `null`, so that it replaces an
+/// earlier one entirely.
+pub(in crate::cli) fn scalars(
+    items: &[Item],
+    separator: &str,
+    element: fn(usize) -> String,
+) -> anyhow::Result<Vec<Item>> {
+    let mut found = Vec::new();
+    let mut name_bytes = 0;
+    for item in items {
+        if !value_json(item).starts_with(['{', '[']) {
+            found.push(item.clone());
+            continue;
+        }
+
+        let mut pending = vec![(item.key.clone(), Document::of(item)?)];
+        while let Some((name, value)) = pending.pop() {
+            let parts: Vec<(String, Document)> = match value {
+                Document::Object(fields) => {
+                    fields.into_iter().map(|(field, value)| (format!("{separator}{field}"), value)).collect()
+                }
+                Document::List(list) => {
+                    found.push(json_item(name.clone(), RawValue::NULL.to_owned()));
+                    (0..).map(element).zip(list).collect()
+                }
+                Document::Text(text) => {
+                    found.push(json_item(name, string(&text)?));
+                    continue;
+                }
+                Document::Literal(literal) => {
+                    found.push(json_item(name, RawValue::from_string(literal)?));
+                    continue;
+                }
+            };
+
+            name_bytes += name.len() * parts.len();
+            ensure!(name_bytes <= EXPANDED_BYTES_MAX, "the names in `{}` exceed 64 MiB", item.key);
+            pending.extend(parts.into_iter().rev().map(|(suffix, value)| (format!("{name}{suffix}"), value)));
+        }
+    }
+    Ok(found)
 }
 
 /// Returns the fields of the object for the folder at `path`. The keys of `items` are relative to that
 /// folder.
-fn nest_folder(items: Vec<Item>, path: &str) -> anyhow::Result<Vec<Item>> {
+fn nest_folder(items: Vec<Item>, path: &str, mistakes: &mut Mistakes) -> anyhow::Result<Vec<Item>> {
     ensure!(path.matches('/').count() < DEPTH_MAX, "`{path}` is more than {DEPTH_MAX} levels deep");
 
     let mut fields = BTreeMap::new();
@@ -108,14 +149,33 @@ fn nest_folder(items: Vec<Item>, path: &str) -> anyhow::Result<Vec<Item>> {
     }
 
     for (name, inner) in folders {
-        ensure!(
-            !fields.contains_key(&name),
-            "`{path}{name}` is both a key and a folder, so it cannot be nested"
-        );
-        let value = compact(&object::write(&nest_folder(inner, &format!("{path}{name}/"))?));
+        let mut inner = nest_folder(inner, &format!("{path}{name}/"), mistakes)?;
+
+        // The keys below an object are an overlay of its fields.
+        match fields.get(&name).map(fields_of).transpose()? {
+            Some(Some(own)) => {
+                let names: HashSet<&String> = own.iter().map(|field| &field.key).collect();
+                let overlay = Vec::from_iter(inner.extract_if(.., |field| names.contains(&field.key)));
+                inner.splice(..0, merge_fields(own, overlay, 1)?);
+            }
+            Some(None) => mistakes.add(KEY_AND_FOLDER, format!("{path}{name}")),
+            None => {}
+        }
+        let value = compact(&object::write(&inner));
         fields.insert(name.clone(), json_item(name, RawValue::from_string(value)?));
     }
     Ok(fields.into_values().collect())
+}
+
+/// Returns the fields of a value that is an object.
+fn fields_of(item: &Item) -> anyhow::Result<Option<Vec<Item>>> {
+    let json = item.value.as_deref().map(RawValue::get);
+    json.filter(|json| json.starts_with('{')).map(object::read).transpose()
+}
+
+/// Returns whether a value is one that a section without entries becomes.
+fn is_empty(item: &Item) -> bool {
+    is_null(item) || ["{}", "[]", "\"\""].contains(&compact(&value_json(item)).as_str())
 }
 
 fn renamed(items: &[Item], rename: impl Fn(&str) -> String) -> Vec<Item> {
@@ -124,10 +184,11 @@ fn renamed(items: &[Item], rename: impl Fn(&str) -> String) -> Vec<Item> {
 
 fn ensure_distinct(items: Vec<Item>) -> anyhow::Result<Vec<Item>> {
     let mut seen = HashSet::new();
-    if let Some(item) = items.iter().find(|item| !seen.insert(&item.key)) {
-        bail!("two different names would both become `{}`", item.key);
+    let mut mistakes = Mistakes::default();
+    for item in items.iter().filter(|item| !seen.insert(&item.key)) {
+        mistakes.add(COLLISION, &item.key);
     }
-    Ok(items)
+    mistakes.check().map(|()| items)
 }
 
 #[cfg(test)]
@@ -135,19 +196,34 @@ mod tests {
     use super::*;
 
     fn flattened(json: &str, format: FileFormat) -> anyhow::Result<Vec<String>> {
-        let items = flatten(object::read(json).unwrap(), format, &mut Warnings::new())?;
+        let items = flatten(object::read(json).unwrap(), format)?;
         Ok(items.into_iter().map(|item| item.key).collect())
     }
 
     fn can_nest(keys: &[&str], format: FileFormat) -> bool {
-        let item = |key: &&str| json_item((*key).to_owned(), Box::default());
+        let item = |key: &&str| json_item((*key).to_owned(), string("x").unwrap());
         nest(&Vec::from_iter(keys.iter().map(item)), format).is_ok()
     }
 
     #[test]
     fn only_objects_with_fields_are_split() {
-        let json = r#"{"a":{},"b":["x"],"c":"{\"x\":1}","d":{ "x":1}}"#;
-        assert_eq!(flattened(json, FileFormat::Json).unwrap(), ["a", "b", "c", "d/x"]);
+        let json = r#"{"a":{},"b":["x"],"c":"{\"x\":1}","d":{ "x":1},"e":{"k8s.io/class":1,"x":1}}"#;
+        assert_eq!(flattened(json, FileFormat::Json).unwrap(), ["a", "b", "c", "e", "d/x", "e/x"]);
+    }
+
+    #[test]
+    fn keys_fill_an_empty_section_and_extend_an_object() {
+        for (section, expected) in [
+            ("{}", r#"{"x":1}"#),
+            ("null", r#"{"x":1}"#),
+            ("[ ]", r#"{"x":1}"#),
+            (r#""""#, r#"{"x":1}"#),
+            (r#"{"k/y":2,"x":0}"#, r#"{"k/y":2,"x":1}"#),
+        ] {
+            let items = object::read(&format!(r#"{{"a":{section},"a-b":{{}},"a/x":1}}"#)).unwrap();
+            let nested = object::join(&nest(&items, FileFormat::Json).unwrap());
+            assert_eq!(nested, format!(r#"{{"a":{expected},"a-b":{{}}}}"#));
+        }
     }
 
     #[test]
@@ -185,7 +261,7 @@ mod tests {
         for (name_bytes, is_accepted) in [(name_bytes_max, true), (name_bytes_max + 1, false)] {
             let value = RawValue::from_string(format!("{{{fields}}}")).unwrap();
             let items = vec![json_item("a".repeat(name_bytes), value)];
-            assert_eq!(flatten(items, FileFormat::Json, &mut Warnings::new()).is_ok(), is_accepted);
+            assert_eq!(flatten(items, FileFormat::Json).is_ok(), is_accepted);
         }
     }
 }

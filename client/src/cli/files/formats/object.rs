@@ -1,7 +1,8 @@
 //! The `json` file format: one pretty-printed object that maps keys to values. Content types and whitespace
 //! are lost.
 
-use super::{DEPTH_MAX, DUPLICATE, Warnings, child_path, value_json};
+use super::{DEPTH_MAX, DUPLICATE, child_path, value_json};
+use crate::cli::files::mistakes::Mistakes;
 use crate::cli::files::value::json_item;
 use crate::cli::output::json;
 use crate::cli::output::terminal::{JsonStyle, compact, pretty};
@@ -23,6 +24,18 @@ pub(super) fn join(items: &[Item]) -> String {
     format!("{{{}}}", fields.join(","))
 }
 
+/// Parses a file, which may have comments and trailing commas, as .NET's settings do.
+pub(super) fn read_file(text: &str, mistakes: &mut Mistakes) -> anyhow::Result<Vec<Item>> {
+    let mut json = text.to_owned();
+    json_strip_comments::strip(&mut json).context("this is not a JSON object")?;
+    if json.trim().is_empty() {
+        return Ok(Vec::new());
+    }
+
+    find_duplicates(json.trim(), "", 1, mistakes);
+    read(&json)
+}
+
 /// Parses a JSON object that maps keys to values. A value that spans lines is minified, because its
 /// indentation belongs to the file.
 pub(super) fn read(text: &str) -> anyhow::Result<Vec<Item>> {
@@ -38,21 +51,21 @@ pub(super) fn read(text: &str) -> anyhow::Result<Vec<Item>> {
     Ok(items)
 }
 
-/// Adds a warning for each field that an object at any depth has more than once.
-pub(super) fn warn_about_duplicates(json: &str, path: &str, depth: usize, warnings: &mut Warnings) {
+/// Adds each field that an object at any depth has with different values.
+fn find_duplicates(json: &str, path: &str, depth: usize, mistakes: &mut Mistakes) {
     match json.bytes().next().filter(|_| depth <= DEPTH_MAX) {
         Some(b'{') => {
             let Fields { values, duplicates } = Fields::parse(json).unwrap_or_default();
             for name in duplicates {
-                warnings.entry(DUPLICATE).or_default().push(child_path(path, &name));
+                mistakes.add(DUPLICATE, child_path(path, &name));
             }
             for (name, value) in values {
-                warn_about_duplicates(value.get(), &child_path(path, &name), depth + 1, warnings);
+                find_duplicates(value.get(), &child_path(path, &name), depth + 1, mistakes);
             }
         }
         Some(b'[') => {
             for value in serde_json::from_str::<Vec<&RawValue>>(json).unwrap_or_default() {
-                warn_about_duplicates(value.get(), path, depth + 1, warnings);
+                find_duplicates(value.get(), path, depth + 1, mistakes);
             }
         }
         _ => {}
@@ -82,8 +95,8 @@ impl<'de> Visitor<'de> for Fields<'de> {
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
-        while let Some((name, value)) = map.next_entry::<String, _>()? {
-            if self.values.contains_key(&name) {
+        while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
+            if self.values.get(&name).is_some_and(|old| old.get() != value.get()) {
                 self.duplicates.push(name.clone());
             }
             self.values.insert(name, value);

@@ -1,35 +1,54 @@
 //! The `properties` file format of Java. Every value becomes a string. The output is ASCII, which every Java
 //! version reads.
 
-use super::Warnings;
 use super::env::text_of;
+use super::is_null;
+use crate::cli::files::mistakes::Mistakes;
 use crate::cli::files::value::{json_item, string};
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use balsa_wire::kv::Item;
 use java_properties::{LineContent, PropertiesIter};
+use serde::de::IgnoredAny;
 
-const MERGED_DOCUMENT: &str = "follows #---, which starts another document for Spring, but is merged into the first; use one file for each profile";
+const NOT_SCALAR: &str =
+    "a list or an object, which Java would read as text; --nested writes list[0] and object.field";
 
-/// Writes the file. The library's writer is not used, because it does not pad `\u` escapes to four digits.
-pub(super) fn write(items: &[Item]) -> String {
-    items
-        .iter()
-        .map(|item| format!("{}={}\n", escaped(&item.key, " :=#!"), escaped(&text_of(item), "")))
-        .collect()
+/// Writes a line for each value but `null`. The library's writer is not used, because it does not pad `\u`
+/// escapes to four digits.
+pub(super) fn write(items: &[Item]) -> anyhow::Result<String> {
+    let mut mistakes = Mistakes::default();
+    let mut text = String::new();
+    for item in items.iter().filter(|item| !is_null(item)) {
+        if item.value.as_ref().is_some_and(|value| value.get().starts_with(['[', '{'])) {
+            mistakes.add(NOT_SCALAR, &item.key);
+        }
+        text += &format!("{}={}\n", escaped(&item.key, " :=#!"), escaped(&text_of(item), ""));
+    }
+    mistakes.check().map(|()| text)
 }
 
-pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<Item>> {
+pub(super) fn read(text: &str) -> anyhow::Result<Vec<Item>> {
+    // Almost any text is valid in this format.
+    let is_json = text.trim_start().starts_with('{') && serde_json::from_str::<IgnoredAny>(text).is_ok();
+    ensure!(!is_json, "this is JSON; add --format json");
+
     // Without a final line break, the parser would drop a last line that ends with a backslash.
     let text = join_surrogates(text).replace("\r\n", "\n").replace('\r', "\n") + "\n";
     let comments: Vec<bool> = text.lines().map(|line| line.trim_start().starts_with(['#', '!'])).collect();
-    let separator = text.lines().position(|line| matches!(line.trim_end(), "#---" | "!---"));
+    let separators = Vec::from_iter(text.lines().map(|line| matches!(line.trim_end(), "#---" | "!---")));
 
     let mut items = Vec::new();
+    let mut previous_line = None;
     for line in PropertiesIter::new_with_encoding(text.as_bytes(), encoding_rs::UTF_8) {
         match line.map(|line| (line.line_number(), line.consume_content())) {
             Ok((number, LineContent::KVPair(key, value))) => {
-                if separator.is_some_and(|separator| number > separator) {
-                    warnings.entry(MERGED_DOCUMENT).or_default().push(key.clone());
+                let first = previous_line.replace(number).unwrap_or(number);
+                if let Some(index) = (first..number).find(|index| separators.get(*index) == Some(&true)) {
+                    bail!(
+                        "line {} starts a second document, such as a Spring profile; use one file and prefix for each \
+                         document",
+                        index + 1
+                    );
                 }
                 items.push(json_item(key, string(&value)?));
             }

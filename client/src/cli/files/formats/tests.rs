@@ -5,6 +5,12 @@ use crate::cli::files::value::json_item;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Decodes, parses and finishes a single file.
+fn read(source: impl Read, name: &Path, given: Option<FileFormat>, flatten: bool) -> anyhow::Result<Parsed> {
+    parse(&decode(source, name, given)?, name, given)?.finish(flatten)
+}
 
 fn values(name: &str, text: &str) -> anyhow::Result<String> {
     let all = read(text.as_bytes(), Path::new(name), None, false)?.items;
@@ -16,7 +22,7 @@ fn values(name: &str, text: &str) -> anyhow::Result<String> {
 fn files_are_read_as_people_save_them() {
     for (text, expected) in [
         (
-            "# settings\nexport PORT=80\r\nNAME = \"a \\\"b\\\"\\nc\"   # more\n\nEMPTY=\nLONG='x\n# y'\nLAST=a#b # c",
+            "# settings\nexport PORT=80\r\nNAME=\"a \\\"b\\\"\\nc\"   # more\n\nEMPTY=\nLONG='x\n# y'\nLAST='a#b' # c",
             r#"PORT="80" NAME="a \"b\"\nc" EMPTY="" LONG="x\n# y" LAST="a#b""#,
         ),
         ("# settings\rA=1\t# one\rdb.dir=C:\\users\\me", r#"A="1" db.dir="C:\\users\\me""#),
@@ -40,27 +46,32 @@ fn files_are_read_as_people_save_them() {
 #[test]
 fn a_file_that_would_be_misread_is_rejected_with_the_reason() {
     for (name, text, why) in [
-        ("-", "a\nb", "line 1 is not"),
-        ("-", "a=1\r\nb='x\ny", "line 2 begins a quote"),
-        ("-", "a='it'\\''s'", "text after the closing quote"),
-        ("-", "url:http://db?a=b", "line 1 is not"),
+        (".env", "a\nb", "line 1 is not"),
+        (".env", "a=1\r\nb='x\ny", "line 2 begins a quote"),
+        (".env", "a='it'\\''s'", "text after the closing quote"),
+        ("-", "url:http://db?a=b", "--format"),
+        ("-", "port = 80", "--format"),
+        ("a.conf", "port = 80", "--format"),
+        ("-", "error: refused", "--format"),
+        (".env", "A=1\nA=2", "more than once"),
+        ("a.properties", "a=1\n#---\nb=2", "line 2 starts a second document"),
+        ("a.properties", r#"{"a": 1}"#, "--format json"),
         ("-", "url=jdbc\\:db", "Java properties"),
         ("-", "list=a,\\\nb=c", "continues"),
         ("app.properties", "a=\\u12", "Java properties"),
         ("app.toml", "a = 1\nb = c", "line 2"),
         ("app.toml", "a = nan", "nan"),
-        ("-", "[server]\nhost=db", "INI"),
-        ("-", "a: 1\n---\na: 2", "document"),
-        ("-", "a: 1\na: 2", "duplicate"),
-        ("-", "a: !secret b", "tag"),
+        ("-", "[server]\nhost=db", "--format"),
+        ("a.yaml", "a: 1\n---\na: 2", "document"),
+        ("a.yaml", "a: 1\na: 2", "duplicate"),
+        ("a.yaml", "a: !secret b", "tag"),
         ("a.yaml", "- a", "mapping"),
         ("a.json", "error: refused", "not a JSON object"),
-        ("a.json", "// note\n{}", "not a JSON object"),
         ("a.json", "[1]", "not a JSON object"),
         ("a.yaml", "[1]", "mapping"),
         ("a.yml", "a: 1\n---\na: 2", "line 2 starts a second YAML document"),
-        ("-", "apiVersion: v1\nkind: ConfigMap\nmetadata: {}", "--format yaml"),
-        ("-", "<a b=\"c\"/>", "XML"),
+        ("a.yaml", "apiVersion: v1\nkind: ConfigMap\nmetadata: {}", "--format yaml"),
+        ("-", "<a b=\"c\"/>", "--format"),
         ("-", "{\"a\":", "not a JSON object"),
         ("-", r#"{"key":"a","value":1}"#, "--format items"),
         ("-", r#"{"key":"a","revision":1,"create_revision":1,"version":1}"#, "no value"),
@@ -100,27 +111,34 @@ fn an_edited_item_wins_over_its_exact_text() {
 #[test]
 fn documents_keep_their_meaning() {
     for (name, text, expected) in [
-        ("-", "country: no\nv: 1.10\nzip: 01234\nt: 12:30\n", r#"country="no" v=1.10 zip="01234" t="12:30""#),
         (
-            "-",
+            "a.yaml",
+            "v: 1.10\nt: 12:30\nday: 2026-01-02\nport: 80 #web",
+            r#"v=1.10 t="12:30" day="2026-01-02" port=80"#,
+        ),
+        ("a.yaml", "host: ${DB_HOST:localhost}", r#"host="${DB_HOST:localhost}""#),
+        ("a.json", "// note\n{\"a\": \"//\", /* b */ \"c\": 1,}", r#"a="//" c=1"#),
+        (".env", "A=x\nA=x\nB=\"${A} $A\"\nC=${B:-y}/$1\nD='${A}'", r#"A="x" B="x x" C="x x/$1" D="${A}""#),
+        ("a.properties", "#---\na=1\n#---", r#"a="1""#),
+        (
+            "a.yaml",
             "id: 123456789012345678901234567890\n404: ~\non: true",
             "id=123456789012345678901234567890 404=null on=true",
         ),
         (
             "a.yaml",
-            "a: 0x1234567890abcdef1234\nb: 123_456_789_012_345_678_901\nc: +123456789012345678901",
-            r#"a="0x1234567890abcdef1234" b="123_456_789_012_345_678_901" c=123456789012345678901"#,
+            "a: 0x1234567890abcdef1234\nc: +123456789012345678901",
+            r#"a="0x1234567890abcdef1234" c=123456789012345678901"#,
         ),
         ("a.yml", "a: &a {x: 1, y: 1}\nb:\n  <<: *a\n  y: 2", r#"a={"x":1,"y":1} b={"y":2,"x":1}"#),
-        ("-", "---\na: |\n  x\n  y\nb: !!str 1\nd: !!int 2", r#"a="x\ny\n" b="1" d=2"#),
+        ("a.yaml", "---\na: |\n  x\n  y\nb: !!str 1\nd: !!int 2", r#"a="x\ny\n" b="1" d=2"#),
         ("a.yaml", "a: 1\n---\n", "a=1"),
         ("a.yaml", "# nothing\n", ""),
-        ("a.toml", r#"{"a": 1}"#, "a=1"),
         ("a.toml", r#"["tool"]"#, "tool={}"),
-        ("-", "ports = [1, 2]\nday = 2026-01-02", r#"ports=[1,2] day="2026-01-02""#),
-        ("-", "[server]\nport=80", r#"server={"port":80}"#),
+        ("a.toml", "ports = [1, 2]\nday = 2026-01-02", r#"ports=[1,2] day="2026-01-02""#),
+        ("a.toml", "[server]\nport=80", r#"server={"port":80}"#),
         ("-", "PORT=80\nLIST=[1]", r#"PORT="80" LIST="[1]""#),
-        ("a.conf", "db.v = 1.10", r#"db.v="1.10""#),
+        ("a.conf", "db.v=1.10", r#"db.v="1.10""#),
         (".env.local", "port = 80", r#"port="80""#),
         (
             "a.properties",
@@ -135,40 +153,34 @@ fn documents_keep_their_meaning() {
             "{text}"
         );
     }
-    let latin1 = read(&b"a=caf\xe9"[..], Path::new("a.properties"), None, false).unwrap();
-    assert_eq!(value_json(&latin1.items[0]), r#""café""#);
+    let latin1 = read(&b"a=caf\xe9"[..], Path::new("a.properties"), None, false);
+    assert!(latin1.is_err_and(|error| error.to_string().contains("UTF-8")));
 }
 
-#[test]
-fn a_warning_names_each_entry_that_changes_its_meaning() {
-    for (name, text, expected) in [
-        ("a.yaml", "a: {ip: 10.0.0.1, mode: 0440, none: 0, port: 80, tag: '0440', v: 1.10}", &["a/mode"][..]),
-        ("a.yaml", "a:\n- 22:22\n- 8080:80\n- {b: [x, 1:30.5]}", &["a[0]", "a[2]/b[1]"]),
-        ("a.yaml", "on: push\nx: &x No\ny: *x\nz: !!str yes\nw: \"on\"", &["on", "x"]),
-        ("a.yaml", "a: 0X1F\nb: 1_0e3\nc: 0x1F\nd: 1.2.3\ne: .git\nf: +18446744073709551616", &["a", "b"]),
-        ("a.yaml", "day: 2026-01-02\nid: 2026-01-02-a", &["day"]),
-        ("a.yaml", "a: {k8s.io/class: x}\nb: [{c/d: 1}]", &["a/k8s.io/class"]),
-        (
-            "a.yaml",
-            "a: é #1\nb: #fff\nc: 'x' #1\nd: x # note\ne: #note\n  f: x\n#note\ng:\n- x #1",
-            &["a", "b", "g[0]"],
-        ),
-        ("a.toml", "[a]\n'b/c' = 1\nday = 2026-01-02", &["a/day", "a/b/c"]),
-        ("a.properties", "a=1\n#---\nb=2\n# ---\nc/d=1", &["b", "c/d", "c/d"]),
-    ] {
-        let warnings = read(text.as_bytes(), Path::new(name), None, true).unwrap().warnings;
-        assert_eq!(warnings.into_values().flatten().collect::<Vec<_>>(), expected, "{text}");
+/// Returns the error or the hazards of a file, or an empty string.
+fn problems(name: &str, text: &str) -> String {
+    match read(text.as_bytes(), Path::new(name), None, false) {
+        Ok(parsed) => parsed.hazards.into_iter().map(|(_, why)| why).collect(),
+        Err(error) => error.to_string(),
     }
 }
 
-/// Returns the warnings about a file, joined into one text.
-fn problems(name: &str, text: &str) -> String {
-    let warnings = read(text.as_bytes(), Path::new(name), None, false).unwrap().warnings;
-    Vec::from_iter(warnings.into_keys()).join("\n")
+#[test]
+fn an_error_names_each_ambiguous_entry() {
+    for (name, text, expected) in [
+        ("a.yaml", "a: {ip: 10.0.0.1, mode: 0440, none: 0, port: 80, tag: '0440', v: 1.10}", "`a/mode`: "),
+        ("a.yaml", "a: [no, x, off, {b: [x, Yes]}, on]", "`a[0]`, `a[2]`, `a[3]/b[1]`, `a[4]`: "),
+        ("a.yaml", "on: push\nx: &x No\ny: *x\nz: !!str yes\nw: \"on\"", "`x`: "),
+        ("a.yaml", "a: 0X1F\nb: 1_0e3\nc: 0x1F\nd: 1.2.3\ne: .git\nf: +18446744073709551616", "`a`, `b`: "),
+        (".env", "A=${B}\nB=1\nC=${A}\nD=$(id)\nE=${F:-1}", "`A`, `D`, `E`: "),
+        ("a.json", r#"{"a": {"b": 1, "b": 2, "c": 1, "c": 1}}"#, "`a/b`: "),
+    ] {
+        assert!(problems(name, text).starts_with(expected), "{text}: {}", problems(name, text));
+    }
 }
 
 #[test]
-fn following_a_warning_about_an_env_file_gives_the_intended_value() {
+fn following_an_error_about_an_env_file_gives_the_intended_value() {
     for (written, advice, corrected, intended) in [
         ("p@ss #1", "whole value in quotes", "'p@ss #1'", "p@ss #1"),
         ("a#b #", "whole value in quotes", "'a#b #'", "a#b #"),
@@ -180,7 +192,7 @@ fn following_a_warning_about_an_env_file_gives_the_intended_value() {
         ("`it's`", "double quotes if it has an apostrophe", "\"it's\"", "it's"),
         (r#""a\tb""#, "the character itself", "\"a\tb\"", "a\tb"),
         (r#""C:\run""#, "single quotes to keep the backslash", r"'C:\run'", r"C:\run"),
-        ("\"${NAME}\"", "replace them with their values", "\"Shop\"", "Shop"),
+        ("\"${NAME}\"", "write the value itself", "\"Shop\"", "Shop"),
         ("pa$word", "single quotes if the $ is literal", "'pa$word'", "pa$word"),
     ] {
         assert!(problems(".env", &format!("A={written}\nB=1")).contains(advice), "{written}");
@@ -192,12 +204,12 @@ fn following_a_warning_about_an_env_file_gives_the_intended_value() {
 }
 
 #[test]
-fn the_mistakes_in_a_handwritten_consul_export_get_a_warning() {
+fn the_mistakes_in_a_handwritten_consul_export_are_named() {
     for (entries, expected) in [
         (r#"{"key":"a","flags":0,"value":"true"}"#, "not text"),
         (r#"{"key":"a","flags":0,"value":"WARN"}"#, "not text"),
         (r#"{"key":"a","flags":0,"vaule":"YQ=="}"#, "no field `value`"),
-        (r#"{"key":"a","value":"YQo="}"#, "line break"),
+        (r#"{"key":"a","flags":1,"value":"YQ=="}"#, "flags"),
         (r#"{"key":"a","value":"YQ=="},{"key":"a","value":"Yg=="}"#, DUPLICATE),
     ] {
         assert!(problems("a.json", &format!("[{entries}]")).contains(expected), "{entries}");
@@ -216,13 +228,11 @@ fn a_consul_export_with_encoded_values_gets_no_advice_to_convert_it() {
 }
 
 #[test]
-fn formats_without_types_warn_about_lists_and_null_but_not_about_numbers() {
-    let items = object::read(r#"{"list":[1],"none":null,"port":80,"text":"[1]"}"#).unwrap();
-    for format in [FileFormat::Env, FileFormat::Properties] {
-        assert_eq!(Vec::from_iter(misreadings(&items, format).into_values().flatten()), ["list", "none"]);
-        assert!(losses(&items, format, false).into_values().flatten().any(|key| key == "port"));
-    }
-    assert!(misreadings(&items, FileFormat::Yaml).is_empty());
+fn formats_without_types_omit_null_and_java_gets_no_json() {
+    let items = object::read(r#"{"list":[1,{"a":2}],"none":null,"text":"[1]"}"#).unwrap();
+    assert_eq!(write(&items, FileFormat::Env, false).unwrap(), "list='[1,{\"a\":2}]'\ntext=[1]\n");
+    assert_eq!(write(&items, FileFormat::Properties, true).unwrap(), "list[0]=1\nlist[1].a=2\ntext=[1]\n");
+    assert!(write(&items, FileFormat::Properties, false).is_err());
 }
 
 #[test]
@@ -241,6 +251,7 @@ fn size_depth_and_expansion_are_limited() {
         ("a.yaml", format!("a0: &a0 x\n{doubling}")),
         ("a.yaml", format!("a: &a {}\nb: [{}]", "x".repeat(100_000), "*a,".repeat(1_000))),
         ("a.yaml", format!("a: {deep}")),
+        (".env", format!("A=x\n{}", "A=${A}${A}\n".repeat(40))),
         ("a.toml", format!("a = {deep}")),
         ("a.toml", format!("{}a = 1", "a.".repeat(10_000))),
     ] {
@@ -256,6 +267,7 @@ fn numbers_keep_their_digits_and_edits_are_noticed() {
     let items = |text: &str| read(text.as_bytes(), Path::new("a.yaml"), None, false).unwrap().items;
     let text = "a:\n  - 3.10\n  - 123456789012345678901234567890\n";
     assert_eq!(write(&items(text), FileFormat::Yaml, false).unwrap(), text);
+    assert_eq!(write(&items("a: 1e-7"), FileFormat::Yaml, false).unwrap(), "a: 1.0e-7\n");
     assert!(write(&items(text), FileFormat::Toml, false).is_err());
     assert!(!is_export_of(&items(&text.replace("3.10", "3.1"))[0], &items(text)[0], FileFormat::Yaml));
     assert_eq!(
@@ -292,7 +304,7 @@ fn round_trip<V: serde::Serialize>(fields: &BTreeMap<String, V>, format: FileFor
     let item =
         |(key, value): (&String, &V)| json_item(key.clone(), serde_json::value::to_raw_value(value).unwrap());
     let text = write(&fields.iter().map(item).collect::<Vec<_>>(), format, nested).unwrap();
-    let windows = format!("{BYTE_ORDER_MARK}{}", text.replace('\n', "\r\n"));
+    let windows = format!("\u{FEFF}{}", text.replace('\n', "\r\n"));
     let [little, big] = [u16::to_le_bytes, u16::to_be_bytes]
         .map(|bytes| windows.encode_utf16().flat_map(bytes).collect::<Vec<u8>>());
     for saved in [text.as_bytes(), windows.as_bytes(), &little, &big] {
@@ -333,16 +345,13 @@ proptest! {
 }
 
 #[test]
-fn many_warnings_below_a_long_name_do_not_repeat_it() {
+fn many_mistakes_below_a_long_name_do_not_repeat_it() {
     let name = "é".repeat(10_000);
     for (file, text) in [
         ("a.yaml", format!("? {name}\n: [{}]", "no, ".repeat(100))),
-        ("a.toml", format!("'{name}' = [{}]", "2027-01-01, ".repeat(100))),
-        ("a.json", format!(r#"{{"{name}": {{{} "a": 1}}}}"#, r#""a": 1, "#.repeat(100))),
+        ("a.json", format!(r#"{{"{name}": {{{} "a": 1}}}}"#, r#""a": 1, "a": 2, "#.repeat(50))),
     ] {
-        let paths = Vec::from_iter(
-            read(text.as_bytes(), Path::new(file), None, false).unwrap().warnings.into_values().flatten(),
-        );
-        assert!(paths.len() == 100 && paths.iter().all(|path| path.len() < 2 * PATH_BYTES_MAX), "{file}");
+        let error = problems(file, &text);
+        assert!(error.matches("`, `").count() == 99 && error.len() < 200 * PATH_BYTES_MAX, "{file}");
     }
 }

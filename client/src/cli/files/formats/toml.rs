@@ -1,7 +1,7 @@
 //! The `toml` file format. Dates and times become strings.
 
+use super::DEPTH_MAX;
 use super::document::Document;
-use super::{DEPTH_MAX, Warnings, child_path};
 use crate::cli::files::value::json_item;
 use crate::cli::output::json;
 use anyhow::{Context as _, anyhow, ensure};
@@ -13,12 +13,6 @@ use toml::{Table, Value};
 pub(super) fn write(items: &[Item]) -> anyhow::Result<String> {
     let fields = items.iter().map(|item| Ok((item.key.clone(), value_of(item)?)));
     Ok(toml::to_string(&fields.collect::<anyhow::Result<Table>>()?)?)
-}
-
-/// Returns a value as TOML. Two values have the same text if they differ only in ways that TOML cannot
-/// express.
-pub(super) fn text_of(item: &Item) -> anyhow::Result<String> {
-    write(&[Item { key: String::new(), ..item.clone() }])
 }
 
 fn value_of(item: &Item) -> anyhow::Result<Value> {
@@ -40,7 +34,7 @@ fn to_toml(value: Document) -> Option<Value> {
     }
 }
 
-pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<Item>> {
+pub(super) fn read(text: &str) -> anyhow::Result<Vec<Item>> {
     // The parser's own message quotes the line, which may hold a secret.
     let table: Table = toml::from_str(text).map_err(|error: toml::de::Error| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
@@ -52,24 +46,10 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> anyhow::Result<Vec<It
     })?;
 
     let item = |(key, value): (String, Value)| {
-        warn_about_times(&child_path("", &key), &value, warnings);
         let value = to_json(value, 1).with_context(|| format!("`{key}`"))?;
         Ok(json_item(key, RawValue::from_string(value)?))
     };
     table.into_iter().map(item).collect()
-}
-
-fn warn_about_times(path: &str, value: &Value, warnings: &mut Warnings) {
-    match value {
-        Value::Datetime(_) => {
-            warnings.entry("a date or time becomes a string").or_default().push(path.to_owned())
-        }
-        Value::Array(list) => list.iter().for_each(|value| warn_about_times(path, value, warnings)),
-        Value::Table(table) => {
-            table.iter().for_each(|(name, value)| warn_about_times(&child_path(path, name), value, warnings));
-        }
-        _ => {}
-    }
 }
 
 fn to_json(value: Value, depth: usize) -> anyhow::Result<String> {

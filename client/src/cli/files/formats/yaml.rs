@@ -1,7 +1,6 @@
 //! The `yaml` file format: one mapping in YAML 1.2, with anchors and merge keys.
 //!
-//! Scalars keep their meaning as typed: `no` and `01234` are strings, and numbers keep their digits, as in
-//! `1.10`.
+//! Numbers keep their digits, as in `1.10`.
 
 use super::document::Document;
 use super::{DEPTH_MAX, EXPANDED_BYTES_MAX};
@@ -50,7 +49,19 @@ fn append(out: &mut String, value: &Document, new_line: &str) {
             }
         }
         Document::Text(text) => out.extend([" ", &scalar(text)]),
-        Document::Literal(literal) => out.extend([" ", literal]),
+        Document::Literal(literal) => out.extend([" ", &with_full_exponent(literal)]),
+    }
+}
+
+/// Spells a number such as `1e7` as `1.0e+7`, because PyYAML would read a string.
+fn with_full_exponent(literal: &str) -> String {
+    match literal.split_once(['e', 'E']).filter(|_| !literal.starts_with(char::is_alphabetic)) {
+        Some((digits, exponent)) => {
+            let fraction = if digits.contains('.') { "" } else { ".0" };
+            let sign = if exponent.starts_with(['-', '+']) { "" } else { "+" };
+            format!("{digits}{fraction}e{sign}{exponent}")
+        }
+        None => literal.to_owned(),
     }
 }
 

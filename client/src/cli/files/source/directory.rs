@@ -3,22 +3,20 @@
 use super::unfinished;
 use crate::cli::args::{FileFormat, Hazard};
 use crate::cli::files::exclude::Exclusions;
-use crate::cli::files::formats::{PLAIN_TEXT, Parsed, Warnings};
+use crate::cli::files::formats::{PLAIN_TEXT, Parsed};
 use crate::cli::files::synced_directory::is_reserved;
 use crate::cli::files::value::json_item;
 use anyhow::{Context as _, ensure};
 use balsa_wire::base64;
 use balsa_wire::kv::Item;
 use serde_json::value::to_raw_value;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use walkdir::{DirEntry, WalkDir};
 
 const BYTES_MAX: u64 = 256 << 20;
 const ENTRIES_MAX: usize = 200_000;
 
-/// Reads all files below `root`. Every entry that `balsa sync` would not restore as it is gets a warning or
-/// an error.
+/// Reads all files below `root`. A link stands for a copy of its target, and permissions are not stored.
 pub(super) fn read(
     root: &Path,
     excluded: &Exclusions,
@@ -29,7 +27,6 @@ pub(super) fn read(
     let name_of = |path: &Path| path.strip_prefix(root).unwrap_or(path).to_string_lossy().into_owned();
 
     let mut items = Vec::new();
-    let mut warnings = Warnings::new();
     let mut bytes = 0;
     let mut count = 0;
     let mut entries = WalkDir::new(root).min_depth(1).follow_links(true).sort_by_file_name().into_iter();
@@ -40,13 +37,7 @@ pub(super) fn read(
             entry => entry?,
         };
         let name = name_of(entry.path());
-        let mut warn = |problem| warnings.entry(problem).or_default().push(name.clone());
-
-        let is_excluded = excluded.covers_name(&name);
-        if is_excluded || entry.file_name() == ".git" || is_reserved(&name) {
-            if !is_excluded {
-                warn("left out, because it holds the state of Git or of `balsa sync`");
-            }
+        if excluded.covers_name(&name) || entry.file_name() == ".git" || is_reserved(&name) {
             if entry.file_type().is_dir() {
                 entries.skip_current_dir();
             }
@@ -61,14 +52,14 @@ pub(super) fn read(
             "`{name}` exceeds a directory's limit of 256 MiB or 200,000 entries"
         );
 
-        let contents = contents_of(&entry, &resolved, excluded, warn)
+        let contents = contents_of(&entry, &resolved, excluded)
             .with_context(|| format!("cannot store `{name}` (--exclude leaves it out)"))?;
         let Some(contents) = contents else { continue };
         let found = unfinished::find(&String::from_utf8_lossy(&contents));
         hazards.extend(found.map(|(hazard, why)| (hazard, format!("{}: {why}", entry.path().display()))));
         items.push(file_item(name, &contents)?);
     }
-    Ok(Parsed { format: FileFormat::Items, items, warnings })
+    Ok(Parsed::new(FileFormat::Items, items))
 }
 
 /// Returns the item for a file, in the form in which a node would report it.
@@ -82,12 +73,7 @@ fn file_item(name: String, contents: &[u8]) -> anyhow::Result<Item> {
 }
 
 /// Returns the bytes of a file, or `None` for a directory.
-fn contents_of(
-    entry: &DirEntry,
-    root: &Path,
-    excluded: &Exclusions,
-    mut warn: impl FnMut(&'static str),
-) -> anyhow::Result<Option<Vec<u8>>> {
+fn contents_of(entry: &DirEntry, root: &Path, excluded: &Exclusions) -> anyhow::Result<Option<Vec<u8>>> {
     ensure!(entry.file_name().to_str().is_some(), "its name is not UTF-8");
 
     // A link in a pull request must not publish the secrets of the machine that applies it.
@@ -96,21 +82,11 @@ fn contents_of(
     let target = target.context("it links out of the directory")?;
     if !is_reserved(&target.to_string_lossy()) {
         ensure!(!excluded.covers_name(&target.to_string_lossy()), "it links to an excluded file");
-        if entry.path_is_symlink() {
-            warn("this link is stored as a copy of its target");
-        }
     }
 
     if entry.file_type().is_dir() {
-        if entry.path().read_dir()?.next().is_none() {
-            warn("an empty directory is not stored");
-        }
         return Ok(None);
     }
-
     ensure!(entry.file_type().is_file(), "it is not a regular file");
-    if entry.path().metadata()?.permissions().mode() & 0o100 != 0 {
-        warn("the permission to execute is not stored");
-    }
     Ok(Some(std::fs::read(entry.path())?))
 }

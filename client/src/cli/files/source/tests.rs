@@ -1,17 +1,15 @@
 //! Tests of the guards against files that would delete, replace or reveal keys by mistake.
 
 use super::*;
+use crate::cli::args::FileFormat;
 use crate::cli::files::value::json_item;
 use crate::cli::requests::batch::Change;
-use crate::cli::requests::keys::Items;
 use balsa_wire::kv::Item;
 use serde_json::value::RawValue;
 use std::fs;
 use std::os::unix::fs::symlink;
 use tempfile::TempDir;
 
-const IMPORT: Mode = Mode { prune: false, leased: Leased::Included };
-const PRUNE: Mode = Mode { prune: true, ..IMPORT };
 const NO_FLAGS: SourceArgs = SourceArgs { format: None, plain: false, flatten: false, exclude: Vec::new() };
 const ONE_KEY: (&str, &str) = ("a.json", r#"{"a":1}"#);
 
@@ -25,18 +23,18 @@ fn directory_with(files: &[(&str, &str)]) -> TempDir {
     directory
 }
 
-fn read_paths(paths: &[PathBuf], args: &SourceArgs, mode: Mode) -> Result<Source, CliError> {
-    read(paths, args, &Exclusions::new("app/", &args.exclude).unwrap(), mode)
+fn read_paths(paths: &[PathBuf], args: &SourceArgs) -> Result<Source, CliError> {
+    read(paths, args, &Exclusions::new("app/", &args.exclude).unwrap())
 }
 
 /// Reads the first file, with the others as its overlays.
-fn read_files(files: &[(&str, &str)], args: &SourceArgs, mode: Mode) -> Result<Source, CliError> {
+fn read_files(files: &[(&str, &str)], args: &SourceArgs) -> Result<Source, CliError> {
     let directory = directory_with(files);
-    read_paths(&Vec::from_iter(files.iter().map(|(name, _)| directory.path().join(name))), args, mode)
+    read_paths(&Vec::from_iter(files.iter().map(|(name, _)| directory.path().join(name))), args)
 }
 
 fn read_directory(directory: &TempDir, args: &SourceArgs) -> Result<Source, CliError> {
-    read_paths(&[directory.path().to_owned()], args, Mode::APPLY)
+    read_paths(&[directory.path().to_owned()], args)
 }
 
 /// Returns the message of an error, or an empty string after a success.
@@ -55,20 +53,12 @@ fn item(key: &str, json: &str) -> Item {
 #[test]
 fn an_empty_first_file_or_an_empty_result_is_a_hazard() {
     let is_hazard = |files: &[(&str, &str)]| {
-        let source = read_files(files, &NO_FLAGS, Mode::APPLY).unwrap();
+        let source = read_files(files, &NO_FLAGS).unwrap();
         source.hazards.iter().any(|(hazard, _)| *hazard == Hazard::EmptyFile)
     };
     assert!(!is_hazard(&[ONE_KEY]));
     assert!(is_hazard(&[("empty.json", "{}"), ONE_KEY]));
     assert!(is_hazard(&[ONE_KEY, ("b.json", r#"{"a":null}"#)]));
-}
-
-#[test]
-fn an_empty_file_is_an_error_only_for_an_import_that_prunes() {
-    let skipping = Mode { leased: Leased::Skipped, ..PRUNE };
-    for (mode, is_accepted) in [(IMPORT, true), (Mode::APPLY, true), (PRUNE, false), (skipping, false)] {
-        assert_eq!(read_files(&[("a.json", "{}")], &NO_FLAGS, mode).is_ok(), is_accepted);
-    }
 }
 
 #[test]
@@ -79,7 +69,7 @@ fn an_overlay_without_keys_is_skipped_and_is_blank_unless_it_has_content() {
         ("b.conf", "# none\n", false),
         ("b.json", "{}", false),
     ] {
-        let source = read_files(&[ONE_KEY, (name, text)], &NO_FLAGS, Mode::APPLY).unwrap();
+        let source = read_files(&[ONE_KEY, (name, text)], &NO_FLAGS).unwrap();
         assert_eq!(keys_of(&source), ["a"]);
         assert_eq!(source.blank_overlays.len(), usize::from(is_blank), "{text:?}");
     }
@@ -87,36 +77,17 @@ fn an_overlay_without_keys_is_skipped_and_is_blank_unless_it_has_content() {
 }
 
 #[test]
-fn a_blank_file_may_replace_values_but_a_blank_pipe_may_not() {
-    let directory = directory_with(&[("file", "")]);
-    let file = directory.path().join("file");
-    let fifo = directory.path().join("fifo");
-    assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
-
-    let is_hazard = |path: &Path, old: &str, new: &str| {
+fn a_blank_overlay_may_neither_remove_nor_replace_a_value() {
+    let is_hazard = |old: &str, new: &str| {
         let change = Change { key: "a".to_owned(), old: Some(item("a", old)), new: Some(item("a", new)) };
-        blank_overlay_hazard(path, &[change]).is_some()
+        blank_overlay_hazard(Path::new("secrets.yaml"), &[change]).is_some()
     };
-    assert!(is_hazard(&file, r#"{"x":1,"y":1}"#, r#"{"x":1}"#));
-    assert!(!is_hazard(&file, "1", "2"));
-    assert!(is_hazard(&fifo, "1", "2"));
-    assert!(is_hazard(Path::new("-"), "1", "2"));
+    assert!(is_hazard(r#"{"x":1,"y":1}"#, r#"{"x":1}"#));
+    assert!(is_hazard("1", "2"));
 
     // Neither an empty value nor an unchanged field is a loss.
-    assert!(!is_hazard(&fifo, r#""""#, "2"));
-    assert!(!is_hazard(&fifo, r#"{"x":1}"#, r#"{"x":1,"y":1}"#));
-}
-
-#[test]
-fn text_that_merely_looks_like_yaml_prunes_nothing() {
-    let yaml = SourceArgs { format: Some(FileFormat::Yaml), ..NO_FLAGS };
-    let failure = ("a.conf", "error: refused\n");
-    assert!(error_of(read_files(&[failure], &NO_FLAGS, PRUNE)).contains("looks like YAML"));
-
-    assert!(read_files(&[failure], &NO_FLAGS, IMPORT).is_ok());
-    assert!(read_files(&[failure], &yaml, PRUNE).is_ok());
-    assert!(read_files(&[("a.yaml", failure.1)], &NO_FLAGS, PRUNE).is_ok());
-    assert!(read_files(&[("a.conf", "A=1\n")], &NO_FLAGS, PRUNE).is_ok());
+    assert!(!is_hazard(r#""""#, "2"));
+    assert!(!is_hazard(r#"{"x":1}"#, r#"{"x":1,"y":1}"#));
 }
 
 #[test]
@@ -141,7 +112,7 @@ fn an_error_names_its_cause_and_quotes_no_value() {
         ("a.env", "A=\"4711", "line 1"),
         ("a.properties", "a=\\u4711\\ux4711", "properties"),
     ] {
-        let error = error_of(read_files(&[(name, text)], &NO_FLAGS, IMPORT));
+        let error = error_of(read_files(&[(name, text)], &NO_FLAGS));
         let message = error.rsplit(name).next().unwrap();
         assert!(message.contains(cause) && !message.contains("4711"), "{text}: {error}");
     }
@@ -155,7 +126,7 @@ fn a_directory_is_neither_converted_nor_merged_with_a_file() {
     assert!(read_directory(&directory, &SourceArgs { format: Some(FileFormat::Json), ..NO_FLAGS }).is_err());
 
     let paths = [directory.path().to_owned(), directory.path().join(ONE_KEY.0)];
-    assert!(error_of(read_paths(&paths, &NO_FLAGS, Mode::APPLY)).contains("cannot be merged"));
+    assert!(error_of(read_paths(&paths, &NO_FLAGS)).contains("cannot be merged"));
 }
 
 #[test]
@@ -203,26 +174,4 @@ fn a_file_is_unfinished_only_if_it_has_both_signs() {
     ] {
         assert_eq!(unfinished::find(text).map(|(hazard, _)| hazard), expected, "{text}");
     }
-}
-
-#[test]
-fn ciphertext_is_a_hazard_only_where_it_replaces_plaintext() {
-    const ENCRYPTED: &str = r#""ENC[AES256_GCM,data:x]""#;
-    let items = |all: &[(&str, &str)]| -> Items {
-        all.iter().map(|(key, json)| ((*key).to_owned(), item(key, json))).collect()
-    };
-    let replaces =
-        |now: &[(&str, &str)], wanted: &[(&str, &str)]| replaces_plaintext(&items(now), &items(wanted));
-
-    assert!(replaces(&[("a", "1")], &[("a", ENCRYPTED)]));
-    assert!(!replaces(&[("a", ENCRYPTED)], &[("a", ENCRYPTED)]));
-    assert!(!replaces(&[("a", "null")], &[("a", ENCRYPTED)]));
-    assert!(!replaces(&[("a", "1")], &[("a", "2"), ("b", ENCRYPTED)]));
-
-    // A deleted key counts only beside a new encrypted one.
-    assert!(replaces(&[("a", "1")], &[("b", ENCRYPTED)]));
-    assert!(!replaces(&[("a", "1")], &[("b", "1")]));
-    assert!(!replaces(&[("a", "1"), ("b", ENCRYPTED)], &[("b", ENCRYPTED)]));
-    assert!(!replaces(&[("sops/mac", "1")], &[("b", ENCRYPTED)]));
-    assert!(!replaces(&[("sops_mac", "1")], &[("b", ENCRYPTED)]));
 }

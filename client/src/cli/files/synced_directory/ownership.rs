@@ -17,38 +17,16 @@ const PREFIX: &str = "..balsa/prefix";
 /// The folder for copies of the files that an update would otherwise destroy.
 const SAVED_DIRECTORY: &str = "..balsa/saved";
 
-/// The condition under which a directory of another prefix is taken over.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::cli) enum Switching {
-    Always,
-    IfNoFileIsDeleted,
-    Never,
-}
-
 impl Directory {
-    /// Fails if the directory has the files of another prefix, and may not switch. Otherwise, returns any
-    /// warning about the switch.
-    pub(in crate::cli) fn check_prefix(
-        &self,
-        prefix: &str,
-        files: &Files,
-        switching: Switching,
-    ) -> anyhow::Result<Option<String>> {
-        let Some(recorded) = self.recorded_prefix() else { return Ok(None) };
-        if switching == Switching::Always || recorded == prefix {
-            return Ok(None);
-        }
-
-        let advice = "give each prefix its own directory";
-        let keeps_all =
-            self.current.written().iter().all(|name| files.contains_key(&*name.to_string_lossy()));
+    /// Fails if the directory has the files of another prefix.
+    pub(in crate::cli) fn check_prefix(&self, prefix: &str) -> anyhow::Result<()> {
+        let Some(recorded) = self.recorded_prefix() else { return Ok(()) };
         ensure!(
-            switching == Switching::IfNoFileIsDeleted && keeps_all,
-            "it has the files of the prefix `{recorded}`; {advice}, or pass --switch-prefix to replace the files"
+            recorded == prefix,
+            "it has the files of the prefix `{recorded}`; give each prefix its own directory, or pass --switch-prefix to \
+             replace the files"
         );
-        Ok(Some(format!(
-            "`{recorded}`: the directory followed this prefix until now; if it is still in use, {advice}"
-        )))
+        Ok(())
     }
 
     pub(in crate::cli) fn record_prefix(&self, prefix: &str) -> anyhow::Result<()> {

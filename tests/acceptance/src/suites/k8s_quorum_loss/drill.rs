@@ -18,7 +18,10 @@ pub(super) async fn run(original: &Namespace, copy: &Namespace) -> Outcome<Strin
     }
     let release = Release::install(original, &["security.closed=true", NO_POLICY]).await?;
     release.wait_until_healthy(MEMBERS, WAIT_TIMEOUT).await?;
-    let role = format!("role put load --allow =read,write --member kubernetes:{}/default", original.name());
+    let role = format!(
+        "role put load --allow =read,write --allow-prefix empty-prefix --member kubernetes:{}/default",
+        original.name()
+    );
     paste(original, &format!("kubectl -n {} exec {NAME}-0 -- /balsa {role}", original.name())).await?;
     put(original, "before").await?;
     for slot in 0..MEMBERS {

@@ -1,0 +1,31 @@
+//! The mistakes in a file or a set of keys, which are collected so that one error names them all.
+
+use anyhow::ensure;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+/// The names of the offending entries, by their problem and its remedy.
+#[derive(Default)]
+pub(in crate::cli) struct Mistakes(BTreeMap<&'static str, Vec<String>>);
+
+impl Mistakes {
+    pub(in crate::cli) fn add(&mut self, problem: &'static str, entry: impl Into<String>) {
+        self.0.entry(problem).or_default().push(entry.into());
+    }
+
+    /// Returns a sentence for each problem.
+    pub(in crate::cli) fn sentences(&self) -> impl Iterator<Item = String> {
+        self.0.iter().map(|(problem, entries)| format!("{}: {problem}", listed(entries)))
+    }
+
+    /// Fails if there is a mistake.
+    pub(in crate::cli) fn check(&self) -> anyhow::Result<()> {
+        ensure!(self.0.is_empty(), Vec::from_iter(self.sentences()).join("\n"));
+        Ok(())
+    }
+}
+
+/// Formats names as in "`a`, `b`".
+pub(in crate::cli) fn listed(names: impl IntoIterator<Item = impl Display>) -> String {
+    Vec::from_iter(names.into_iter().map(|name| format!("`{name}`"))).join(", ")
+}
