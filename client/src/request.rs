@@ -24,7 +24,7 @@ impl Client {
         self.write(&plain(Method::POST, target, Retry::Deduplicated)).await
     }
 
-    /// Adds to a counter like [`Client::increment`]. If this call creates the key, the key is deleted after
+    /// Adds to a counter like [`Client::increment`]. If the key does not expire yet, it is deleted after
     /// `ttl`; later calls do not extend that time.
     pub async fn increment_with_ttl(
         &self,

@@ -34,6 +34,10 @@ TYPESCRIPT_BREAKS = [
     # The libraries no longer support nodes before 0.7.0.
     "an older node creates no counter without its TTL",
     "an older node deletes a prefix in one request",
+    # Every unknown option is an error.
+    "connect rejects what looks like the choice of a cluster, and warns about the rest",
+    "connect accepts an application's own settings",
+    "a write accepts options that guard nothing",
 ]
 
 

@@ -194,14 +194,14 @@ async fn concurrent_role_edits_all_take_effect() -> Outcome<()> {
         command.args(arguments.split(' ')).stdout(std::process::Stdio::null()).spawn().unwrap()
     };
     assert!(
-        start("put shop --allow a=read --member a --member b --member c").wait().await.unwrap().success()
+        start("put shop --allow a/=read --member a --member b --member c").wait().await.unwrap().success()
     );
     let edits = [
         "remove-member shop a",
         "add-member shop x",
         "remove-member shop b",
         "add-member shop y",
-        "put shop --allow b=read",
+        "put shop --allow b/=read",
     ];
     for mut edit in edits.map(start) {
         assert!(edit.wait().await.unwrap().success());
@@ -210,7 +210,7 @@ async fn concurrent_role_edits_all_take_effect() -> Outcome<()> {
     let (roles, version) = admin.roles_with_version().await.unwrap();
     let mut shop = roles.roles.into_iter().find(|role| role.role == "shop").unwrap();
     shop.members.sort();
-    assert_eq!((shop.members.concat().as_str(), shop.allow[0].prefix.as_str()), ("cxy", "b"));
+    assert_eq!((shop.members.concat().as_str(), shop.allow[0].prefix.as_str()), ("cxy", "b/"));
 
     admin.delete_role("shop").await.unwrap();
     let outdated = balsa_wire::access::PutRole { allow: shop.allow, members: shop.members };

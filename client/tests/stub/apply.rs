@@ -242,9 +242,9 @@ async fn each_command_writes_and_prunes_only_the_leased_keys_that_it_may() {
 
     for (command, expected) in [
         ("apply", &["extra"][..]),
-        ("import", &["leased", "was-leased"]),
-        ("import --prune", &["leased", "was-leased", "extra", "extra-leased"]),
-        ("import --prune --skip-leased", &["leased", "extra"]),
+        ("import", &["leased"]),
+        ("import --prune", &["leased", "extra"]),
+        ("import --prune --include-leased", &["leased", "was-leased", "extra", "extra-leased"]),
     ] {
         let stub = node_with([written(6)]).await;
         stub.route(READ, [page(&stored)]);

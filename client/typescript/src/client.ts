@@ -47,7 +47,7 @@ export interface CallOptions {
 }
 
 export interface IncrementOptions extends CallOptions {
-  /** Deletes the key after this time, if this call creates it. Later calls do not extend the time. */
+  /** Deletes the key after this time, unless it expires already. Later calls do not extend the time. */
   ttlMs?: number | undefined;
 }
 

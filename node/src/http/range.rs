@@ -201,6 +201,11 @@ pub(super) async fn delete(
 ) -> Result<Response, HttpError> {
     let query = head.query(query::RANGE_DELETE)?;
     head.reject_conditions()?;
+    // An empty prefix, as from an unset variable, must not leave a bound as the only limit.
+    if query.prefix.is_some() && (query.start.is_some() || query.end.is_some()) {
+        return Err(HttpError::Parameters("use either `prefix`, or `start` and `end`"));
+    }
+
     let span = interval_of(&query);
     if span.is_everything() != query.all {
         return Err(HttpError::Parameters(if query.all {

@@ -94,7 +94,6 @@ async fn invalid_ranges_are_rejected() {
     let server = start().await;
     fill(&server).await;
     for query in [
-        "prefix=a&start=b",
         "limit=0",
         "limit=1001",
         "limit=x",
@@ -111,7 +110,7 @@ async fn invalid_ranges_are_rejected() {
         let responded = server.get(&format!("/v1/kv?{query}")).await;
         assert_eq!(responded.status, 400, "{query}: {responded:?}");
     }
-    for query in ["", "?prefix=", "?start=a", "?prefix=a&all=true"] {
+    for query in ["", "?prefix=", "?prefix=&start=a", "?start=a", "?prefix=a&all=true"] {
         let responded = server.delete(&format!("/v1/kv{query}")).await;
         let wanted = if query == "?start=a" { 200 } else { 400 };
         assert_eq!(responded.status, wanted, "{query}: {responded:?}");
@@ -339,7 +338,6 @@ async fn errors_in_a_transaction_name_the_path_of_the_invalid_part() {
         (r#"{"then":[{"put":{"key":"a","value":1,"ttl":"1s"}}]}"#.to_owned(), "/then/0/put"),
         (r#"{"then":[{"put":{"key":"a"}}]}"#.to_owned(), "/then/0/put"),
         (r#"{"then":[{"put":{"key":"a","value_base64":"!"}}]}"#.to_owned(), "/then/0/put/value_base64"),
-        (r#"{"else":[{"range":{"prefix":"a","end":"b"}}]}"#.to_owned(), "/else/0/range"),
         (r#"{"else":[{"range":{"prefix":"a","limit":0}}]}"#.to_owned(), "/else/0/range/limit"),
         (format!(r#"{{"then":[{{"get":{{"key":"{long}"}}}}]}}"#), "/then/0/get/key"),
         (format!(r#"{{"then":[{}]}}"#, ops.join(",")), "/then"),

@@ -225,7 +225,7 @@ async fn an_increment_is_applied_once_and_only_to_a_safe_integer() {
 }
 
 #[tokio::test]
-async fn only_the_increment_that_creates_a_counter_sets_its_ttl() {
+async fn an_increment_gives_its_ttl_only_to_a_counter_without_one() {
     let server = start().await;
     let add =
         async |target: &str| server.send("POST", &format!("/v1/increment/{target}"), &[], "").await.status;
@@ -239,7 +239,7 @@ async fn only_the_increment_that_creates_a_counter_sets_its_ttl() {
 
     add("total").await;
     assert_eq!(add("total?ttl=1h").await, 200);
-    assert_eq!(lease_of("total").await, None);
+    assert!(lease_of("total").await.is_some());
 
     for ttl in ["", "0s", "-1s", "soon"] {
         assert_eq!(add(&format!("invalid?ttl={ttl}")).await, 400, "{ttl}");

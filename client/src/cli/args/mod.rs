@@ -389,7 +389,7 @@ In a pipe, `balsa get` prints JSON, and `balsa get --exact` prints a string exac
         /// Amount to add, which may be negative
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         by: i64,
-        /// If this creates the key, delete it after this time, such as 1m; later increments do not extend it
+        /// If the key does not expire yet, delete it after this time, such as 1m; later increments do not extend it
         #[arg(long, value_name = "TIME", value_parser = duration)]
         ttl: Option<Duration>,
     },

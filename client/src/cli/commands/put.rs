@@ -79,7 +79,7 @@ fn text_of(bytes: &[u8], args: &PutArgs) -> Result<String, CliError> {
 
 /// Starts a put with the key's type, or else with the one that the text spells.
 async fn untyped_put(client: &Client, key: &str, text: &str, is_argument: bool) -> Result<Put, CliError> {
-    // A user who has typed the quotes means a JSON string.
+    // Typed quotes mean a JSON string.
     let is_quoted = serde_json::from_str::<String>(text).is_ok();
     let old = if is_quoted { None } else { current_item(client, key).await? };
 

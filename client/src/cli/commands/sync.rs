@@ -334,7 +334,7 @@ impl FileSync<'_> {
         Ok(obstacles)
     }
 
-    /// Records the cluster whose keys the target is about to get.
+    /// Records the source cluster before the target gets its keys.
     fn record(&self, origin: Origin<'_>, directory: Option<&Directory>) -> Result<(), Setback> {
         if let Some(copy) = origin.record(directory).map_err(|error| cannot_update(&self.args.file, error))? {
             self.output

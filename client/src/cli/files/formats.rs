@@ -53,7 +53,7 @@ pub(in crate::cli) struct Parsed {
     pub(in crate::cli) items: Vec<Item>,
     /// The likely mistakes that the user may allow.
     pub(in crate::cli) hazards: Vec<(Hazard, String)>,
-    /// The variables of an env file whose values were copied into others.
+    /// The variables of an env file that were expanded in other values.
     references: Vec<env::Reference>,
 }
 

@@ -129,8 +129,8 @@ fn delete(route: Route) -> Operation {
 fn increment() -> Operation {
     Operation::new("POST", Route::Increment, "Keys", "increment", "Add to a counter atomically")
         .description(
-            "A missing key counts as 0, and is created with the `ttl`. An existing key keeps \
-             its lease, or its lack of one, and its content type. The caller must be allowed to read and write the key.",
+            "A missing key counts as 0. A key without a lease gets the `ttl`, and any other keeps \
+             its lease. The content type stays. The caller must be allowed to read and write the key.",
         )
         .query(query::INCREMENT)
         .writes()
@@ -144,7 +144,7 @@ fn increment() -> Operation {
 
 fn get_range() -> Operation {
     Operation::new("GET", Route::Kv, "Ranges", "getRange", "Read a range of keys, page by page")
-        .description("All pages show the same revision. Use either `prefix`, or `start` and `end`; without them, all keys are read.")
+        .description("All pages show the same revision. Use `prefix`, `start` and `end` to select keys; without them, all keys are read.")
         .query(query::RANGE_GET)
         .reads()
         .fails(PAST)

@@ -114,7 +114,7 @@ impl Operation {
 
     /// Adds the headers and errors of a write that can be retried with an idempotency key or a session.
     pub(super) fn writes(mut self) -> Operation {
-        for name in ["IdempotencyKey", "BalsaSession", "BalsaFences", "BalsaLeasedKeys"] {
+        for name in ["IdempotencyKey", "BalsaSession", "BalsaFences", "BalsaLeasedKeys", "BalsaKeepText"] {
             self.parameters.push(reference("parameters", name));
         }
         self.changes().fails(RECORDED).fails(&[Code::LockLost, Code::LeaseNotFound])

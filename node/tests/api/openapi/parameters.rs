@@ -102,10 +102,9 @@ pub(super) fn of_query(param: Param) -> Value {
             "List only the changes after this revision, or from this time on. The format is that of `at`.",
         ),
         Param::Key => (key(), "A single key. A watch needs either `key` or `prefix`."),
-        Param::Prefix => (
-            text(),
-            "All keys with this prefix; if empty, all keys. Cannot be combined with `start`, `end` or `key`.",
-        ),
+        Param::Prefix => {
+            (text(), "All keys with this prefix; if empty, all keys. Cannot be combined with `key`.")
+        }
         Param::From => (
             number(),
             "The first revision to watch; it may be in the future. By default, only new events are sent.",
@@ -209,6 +208,11 @@ pub(super) fn request_headers() -> Value {
             "The value of `BALSA_LEASED_KEYS`, which `balsa register` sets for its command: percent-encoded keys, separated by \
              spaces. A put of such a key keeps its lease, or fails with `lease_not_found` if the key has none.",
             "^[A-Za-z0-9%._~-]+( [A-Za-z0-9%._~-]+){0,127}$",
+        ),
+        "BalsaKeepText": one(
+            "Balsa-Keep-Text",
+            "`true`: a JSON string that replaces plain text is stored as plain text, with the key's content type.",
+            "^true$",
         ),
         "BalsaTimeoutMs": one(
             "Balsa-Timeout-Ms",

@@ -70,7 +70,7 @@ impl<'a> Origin<'a> {
             }
         };
 
-        // Any user who may update the target must be able to read the record.
+        // Any user with write access to the target must be able to read the record.
         let mut record = AtomicFile::create_exact(&self.path, 0o644)?;
         writeln!(record, "{}", self.next)?;
         record.finish()?;

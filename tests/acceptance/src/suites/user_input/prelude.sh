@@ -48,6 +48,11 @@ eventually() {
 # Starts a single node with these flags in the background, and points `balsa` at it until the end of the command.
 start_node() {
   rm -rf single
+  restart_node "$@"
+}
+
+# The same on the data of the previous node.
+restart_node() {
   balsa-node serve --data single --listen 127.0.0.1:4000 --peer-listen 127.0.0.1:4300 --initial-peers 0=127.0.0.1:4300 \
     --founding-wait-ms 0 "$@" >single.log 2>&1 </dev/null &
   # shellcheck disable=SC2064
