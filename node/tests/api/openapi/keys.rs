@@ -138,7 +138,11 @@ fn increment() -> Operation {
         .fails(KEY)
         .fails(&[Code::TableFull])
         .fails_with(ExtraCode::NotACounter)
-        .response("The counter's new value", "IncrementAnswer", json!({ "key": "visits", "value": 1, "revision": 19 }))
+        .response(
+            "The counter's new value",
+            "IncrementAnswer",
+            json!({ "key": "visits", "value": 1, "revision": 19 }),
+        )
         .with_headers(&["ETag", "Idempotency-Replayed"])
 }
 
