@@ -211,11 +211,14 @@ fn steps_to_export(kept: &Path, host: &str, place: &Place) -> Vec<Step> {
     vec![
         step(
             &format!("Export its keys{machine}:"),
-            format!("{exec}balsa export '' --format items --from {} > {file}", quoted(&kept)),
+            format!(
+                "{exec}balsa export '' --allow empty-prefix --format items --from {} > {file}",
+                quoted(&kept)
+            ),
         ),
         step(
             "Compare them with the cluster, and put back those that you need:",
-            format!("balsa diff '' --file {file}"),
+            format!("balsa diff '' --allow empty-prefix --file {file}"),
         ),
         step(
             "Then delete the old data:",

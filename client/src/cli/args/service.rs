@@ -33,7 +33,7 @@ pub struct ExecArgs {
     #[arg(long, default_value = "10s", value_parser = wait, value_name = "TIME", requires = "restart")]
     pub splay: Duration,
     /// Let this prefix be empty, as for an optional overlay; without a value, any of them
-    #[arg(long, value_name = "PREFIX", num_args = 0..=1, require_equals = true, default_missing_value = ANY_PREFIX)]
+    #[arg(long, value_name = "PREFIX", num_args = 0..=1, default_missing_value = ANY_PREFIX)]
     pub allow_empty: Vec<String>,
     /// Let a key set this variable, although it decides which code runs, as PATH and LD_PRELOAD do
     #[arg(long, value_name = "NAME", value_delimiter = ',')]

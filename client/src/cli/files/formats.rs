@@ -19,7 +19,7 @@ mod yaml_1_1;
 pub(in crate::cli) use detect::by_name;
 pub(in crate::cli) use env::{is_shell_variable, variable_name};
 pub(in crate::cli) use merge::merge;
-pub(in crate::cli) use nesting::scalars;
+pub(in crate::cli) use nesting::{keep_other_fields, scalars};
 
 use super::mistakes::Mistakes;
 use crate::cli::args::{FileFormat, Hazard};

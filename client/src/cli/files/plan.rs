@@ -51,6 +51,14 @@ impl FilePlan {
         let unleased = now.values().filter(|item| item.lease.is_none());
         let unleased = unleased.map(|item| (item.key.clone(), item.revision)).collect();
 
+        if source.flatten && !mode.prune {
+            for entry in &mut parsed.items {
+                let Some(old) = now.get(&format!("{prefix}{}", entry.key)) else { continue };
+                formats::keep_other_fields(entry, old)
+                    .map_err(|error| CliError::Failed(format!("`{}`: {error:#}", old.key)))?;
+            }
+        }
+
         // These formats have no spelling for `null`.
         let keeps_nulls = matches!(parsed.format, FileFormat::Env | FileFormat::Properties);
         let (wanted, left_alone) = wanted_items(prefix, parsed, is_directory, source.plain, mode, &mut now);

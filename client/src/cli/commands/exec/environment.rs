@@ -37,6 +37,8 @@ const VARIABLE_BYTES_MAX: usize = 128 << 10;
 const TOTAL_BYTES_MAX: usize = 768 << 10;
 
 const EMPTY: &str = "no key starts with this prefix; if it is an optional overlay, add --allow-empty=PREFIX";
+const NOT_LISTED: &str = "--allow-empty names this folder, but the command does not read it; list it too, as in \
+                          `base/ local/ --allow-empty local/`";
 const UNUSABLE: &str = "not the name of a variable, which has only ASCII letters, digits and underscores, and starts with \
                         no digit; rename the key, or move it out of this folder";
 const NOT_ALLOWED: &str = "this variable controls what the command runs or trusts; to let the key set it, add --allow-variable NAME";
@@ -70,6 +72,12 @@ impl Environment {
 
 fn variables(folders: &[Folder], args: &ExecArgs) -> anyhow::Result<BTreeMap<String, Option<OsString>>> {
     let mut mistakes = Mistakes::default();
+    for optional in &args.allow_empty {
+        if optional != ANY_PREFIX && !folders.iter().any(|folder| folder.prefix == *optional) {
+            mistakes.add(NOT_LISTED, optional);
+        }
+    }
+
     let mut settings = Settings::new();
     for folder in folders {
         let overlay = settings_of(folder, args, &mut mistakes)?;
@@ -230,6 +238,10 @@ mod tests {
             (r#"{"db/host":1,"db_pool":1}"#, r#"{"db":null}"#, "", Some("DB_POOL=1")),
             (r#"{"db/host":1}"#, r#"{"db":{"host":2}}"#, "", None),
             (r#"{"db":{"host":1}}"#, r#"{"db/host":2}"#, "", None),
+            (r#"{"db.host":1}"#, r#"{"db":{"host":2}}"#, "", None),
+            (r#"{"db":{"host":1}}"#, r#"{"DB_HOST":2}"#, "", None),
+            (r#"{"db.host":1}"#, r#"{"db":null}"#, "", Some("")),
+            (r#"{"a/0":1,"a/1":1}"#, r#"{"a":[2]}"#, "", None),
             (r#"{"db/host":1}"#, r#"{"db":{"a/b":2}}"#, "", Some(r#"DB={"a/b":2} DB_HOST=1"#)),
             (r#"{"Db":{"Host":1,"Port":1}}"#, r#"{"db/host":2}"#, "--dotnet", Some("Db__Port=1 db__host=2")),
             (r#"{"Db":{"Host":1}}"#, r#"{"Db":null}"#, "--dotnet", Some("")),
@@ -273,7 +285,8 @@ mod tests {
         assert!(environment(&folders, "").is_err());
         assert!(environment(&folders, "--allow-empty").is_ok());
         assert!(environment(&folders, "--allow-empty=b/").is_ok());
-        assert!(environment(&folders, "--allow-empty=c/").is_err());
+        assert!(environment(&folders, "--allow-empty a/").is_err());
+        assert!(environment(&folders[..1], "--allow-empty c/").is_err());
         assert!(environment(&folders[1..], "--allow-empty").is_err());
     }
 

@@ -1,12 +1,12 @@
 //! The overlay of one folder's settings on those of the folders before it.
 
-use crate::cli::files::formats::is_null;
+use crate::cli::files::formats::{is_null, variable_name};
 use crate::cli::files::mistakes::Mistakes;
 use balsa_wire::kv::Item;
 use serde::de::IgnoredAny;
 use std::collections::{BTreeMap, BTreeSet};
 
-const MIXED: &str = "another folder has this setting inside an object, so neither would override the other; store both \
+const MIXED: &str = "another folder has this setting inside an object or a list, so neither would override the other; store both \
                      folders with --flatten";
 
 /// The settings by the identity of their variable.
@@ -22,16 +22,19 @@ pub(super) struct Setting {
 }
 
 impl Setting {
+    /// Returns the key in a form to compare. A dot separates levels, unless the variable keeps it, as for .NET.
     fn path(&self) -> String {
-        self.item.key.to_ascii_uppercase()
+        let path = self.item.key.to_ascii_uppercase();
+        if self.name.contains('.') { path } else { path.replace('.', "/") }
     }
 }
 
 /// Overrides `settings` with `overlay`. A `null` also replaces the settings below its key.
 pub(super) fn overlay(settings: &mut Settings, mut overlay: Settings, mistakes: &mut Mistakes) {
     for (objects, keys) in [(&*settings, &overlay), (&overlay, &*settings)] {
-        let fields = field_paths(objects);
-        let is_inside = |setting: &&Setting| paths_to(&setting.path()).any(|path| fields.contains(path));
+        let parts = variables_of_parts(objects);
+        let is_inside =
+            |setting: &&Setting| paths_to(&setting.path()).any(|path| parts.contains(&variable_name(path)));
         for setting in keys.values().filter(is_inside) {
             mistakes.add(MIXED, &setting.key);
         }
@@ -43,16 +46,19 @@ pub(super) fn overlay(settings: &mut Settings, mut overlay: Settings, mistakes: 
     settings.append(&mut overlay);
 }
 
-/// Returns the paths of the fields of those values that are objects. Only `--flatten` leaves a name with a slash
-/// there, and never makes it a key.
-fn field_paths(settings: &Settings) -> BTreeSet<String> {
-    let mut paths = BTreeSet::new();
+/// Returns the variables that the fields of objects and the elements of lists would set if they were keys.
+/// Only `--flatten` leaves a name with a slash in an object, and never makes it a key.
+fn variables_of_parts(settings: &Settings) -> BTreeSet<String> {
+    let mut variables = BTreeSet::new();
     for setting in settings.values() {
         let fields: BTreeMap<String, IgnoredAny> = setting.item.json().unwrap_or_default();
-        let path = |name: &String| format!("{}/{}", setting.path(), name.to_ascii_uppercase());
-        paths.extend(fields.keys().filter(|name| !name.contains('/')).map(path));
+        let elements: Vec<IgnoredAny> = setting.item.json().unwrap_or_default();
+        let indexes = (0..elements.len()).map(|index| index.to_string());
+        for name in fields.into_keys().filter(|name| !name.contains('/')).chain(indexes) {
+            variables.insert(variable_name(&format!("{}/{}", setting.path(), name.to_ascii_uppercase())));
+        }
     }
-    paths
+    variables
 }
 
 /// Returns a path after those of its folders, such as `A`, `A/B` and `A/B/C`.

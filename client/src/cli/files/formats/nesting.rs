@@ -11,6 +11,7 @@ use crate::cli::output::terminal::compact;
 use crate::cli::requests::keys::is_folder_marker;
 use anyhow::{bail, ensure};
 use balsa_wire::kv::Item;
+use indexmap::IndexMap;
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -53,6 +54,17 @@ pub(super) fn flatten(items: Vec<Item>, format: FileFormat) -> anyhow::Result<Ve
     }
     ensure!(level.is_empty(), "the depth is limited to {DEPTH_MAX} levels");
     ensure_distinct(leaves)
+}
+
+/// Adds the fields with a slash that the `old` object has, and a flattened `entry` lacks. They stand for keys, so
+/// only pruning may remove them.
+pub(in crate::cli) fn keep_other_fields(entry: &mut Item, old: &Item) -> anyhow::Result<()> {
+    let Some(new) = fields_of(entry)? else { return Ok(()) };
+    let old = fields_of(old)?.unwrap_or_default().into_iter().filter(|field| field.key.contains('/'));
+
+    let fields: IndexMap<String, Item> = old.chain(new).map(|field| (field.key.clone(), field)).collect();
+    entry.value = Some(RawValue::from_string(object::join(&Vec::from_iter(fields.into_values())))?);
+    Ok(())
 }
 
 fn flatten_properties(items: &[Item]) -> anyhow::Result<Vec<Item>> {
@@ -148,19 +160,21 @@ fn nest_folder(items: Vec<Item>, path: &str, mistakes: &mut Mistakes) -> anyhow:
         }
     }
 
-    for (name, inner) in folders {
-        let mut inner = nest_folder(inner, &format!("{path}{name}/"), mistakes)?;
-
-        // The keys below an object are an overlay of its fields.
-        match fields.get(&name).map(fields_of).transpose()? {
-            Some(Some(own)) => {
-                let names: HashSet<&String> = own.iter().map(|field| &field.key).collect();
-                let overlay = Vec::from_iter(inner.extract_if(.., |field| names.contains(&field.key)));
-                inner.splice(..0, merge_fields(own, overlay, 1)?);
-            }
-            Some(None) => mistakes.add(KEY_AND_FOLDER, format!("{path}{name}")),
-            None => {}
+    for (name, mut inner) in folders {
+        let own = fields.get(&name).map(fields_of).transpose()?;
+        if matches!(own, Some(None)) {
+            mistakes.add(KEY_AND_FOLDER, format!("{path}{name}"));
         }
+
+        // The keys below an object are an overlay of its fields, whose names may have slashes.
+        let own = own.flatten().unwrap_or_default();
+        let names: HashSet<&String> = own.iter().map(|field| &field.key).collect();
+        let is_own = |field: &mut Item| names.contains(&field.key);
+        let mut overlay = Vec::from_iter(inner.extract_if(.., |item| item.key.contains('/') && is_own(item)));
+        let mut inner = nest_folder(inner, &format!("{path}{name}/"), mistakes)?;
+        overlay.extend(inner.extract_if(.., is_own));
+        inner.splice(..0, merge_fields(own, overlay, 1)?);
+
         let value = compact(&object::write(&inner));
         fields.insert(name.clone(), json_item(name, RawValue::from_string(value)?));
     }
@@ -224,6 +238,12 @@ mod tests {
             let nested = object::join(&nest(&items, FileFormat::Json).unwrap());
             assert_eq!(nested, format!(r#"{{"a":{expected},"a-b":{{}}}}"#));
         }
+    }
+
+    #[test]
+    fn a_key_overrides_a_field_that_has_a_slash() {
+        let items = object::read(r#"{"a":{"k/x":1,"k/y":1},"a/k/y":2}"#).unwrap();
+        assert_eq!(object::join(&nest(&items, FileFormat::Json).unwrap()), r#"{"a":{"k/x":1,"k/y":2}}"#);
     }
 
     #[test]
