@@ -370,8 +370,8 @@ it needs were compacted. A line `progress N` means that every change up to revis
         after_help = "\
 Examples:
   balsa put app/config '{\"color\":\"blue\"}'     valid JSON is stored as is, other text as a JSON string
-  balsa put app/config - < config.yaml         all of standard input, including its trailing newline
-  echo blue | balsa put app/color - --text     without the trailing newline
+  balsa put app/config - < config.yaml         all of standard input: as JSON if it is valid, else as text
+  echo 5 | balsa put app/version - --text      always as text, without the trailing newline
   balsa put app/version 1.10 --text            a string, although it looks like a number
   balsa put app/logo - --content-type image/png < logo.png
 
