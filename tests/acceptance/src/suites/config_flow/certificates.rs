@@ -12,8 +12,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
-const SYNC: &str =
-    r#"sync tls/ tls/ --mode 600 --settle 10ms --check 'nginx -e nginx.log -p . -t -c "$1/nginx.conf"'"#;
+const SYNC: &str = r#"sync tls/ tls/ --mode 600 --check 'nginx -e nginx.log -p . -t -c "$1/nginx.conf"'"#;
 
 /// Runs the rotations, and returns the number of handshakes.
 pub(super) async fn rotate(lab: &Lab<'_>, cluster: &mut Cluster, rounds: u64) -> Outcome<u64> {
@@ -43,7 +42,7 @@ async fn rotate_under_load(lab: &Lab<'_>, cluster: &mut Cluster, rounds: u64, po
     let handshake = async || shell(lab, &format!("openssl s_client -connect 127.0.0.1:{port}")).await;
     eventually("nginx to listen", WAIT_TIMEOUT, async || Ok(handshake().await.ok())).await?;
     let follow = || {
-        lab.command(&format!("{SYNC} --reload-pid-file nginx.pid"))?
+        lab.command(&format!("{SYNC} --settle 10ms --reload-pid-file nginx.pid"))?
             .stderr(Stdio::null())
             .spawn()
             .context("start sync")

@@ -12,7 +12,7 @@ use std::process::Stdio;
 use tokio::process::{Child, Command};
 
 const CHANGES: u64 = 20;
-const SYNC: &str = "sync watched/ watched/ --settle 10ms --allow-empty";
+const SYNC: &str = "sync watched/ watched/ --allow-empty";
 
 /// The name of the route and target in each file, by the file's stem.
 type Services = BTreeMap<&'static str, String>;
@@ -35,7 +35,8 @@ pub(super) async fn follow(lab: &Lab<'_>) -> Outcome<u64> {
     let (code, said) = lab.run(&format!("{SYNC} --once")).await?;
     ensure(code == 0, || said)?;
 
-    let _sync = lab.command(SYNC)?.stderr(Stdio::null()).spawn().context("start sync")?;
+    let _sync =
+        lab.command(&format!("{SYNC} --settle 10ms"))?.stderr(Stdio::null()).spawn().context("start sync")?;
     let watchers = [Watcher::traefik(lab, "")?, Watcher::traefik(lab, "sub/")?, Watcher::prometheus(lab)?];
     let mut random = Random::new(3);
 
