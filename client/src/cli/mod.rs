@@ -6,6 +6,7 @@
 //! | module | job |
 //! | --- | --- |
 //! | `error` | the error type and the exit codes |
+//! | `terminal` | the escaping and formatting of text for terminals |
 //! | `connection` | the choice of the cluster and the credentials |
 //! | `args` | the clap definition |
 //! | `output` | printing |
@@ -15,6 +16,7 @@
 //! | `commands` | one module for each family of commands |
 
 mod error;
+mod terminal;
 
 mod connection;
 

@@ -5,7 +5,7 @@ use super::Args;
 use super::groups::with_groups;
 use super::{combinations, layout, prefix};
 use crate::cli::connection::{Connection, DEFAULT_ENDPOINTS, Flags};
-use crate::cli::output::terminal::visible_lines;
+use crate::cli::terminal::visible_lines;
 use balsa_wire::address;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;

@@ -2,7 +2,6 @@
 //! it belongs to, and that command gets a flag to allow what the check rejects.
 
 use super::tree::Hazard;
-use crate::cli::output::name;
 use balsa_wire::access::{END_OF_KEY, Right, Rule};
 use balsa_wire::prefix_check::PrefixMistake;
 use clap::builder::EnumValueParser;
@@ -36,7 +35,7 @@ pub(super) fn with_allow_flag(command: Command) -> Command {
 
 /// Returns the flags with which a command accepts a prefix, each after a space.
 pub(in crate::cli) fn flags_for(prefix: &str, has_rules: bool) -> String {
-    let flag = |mistake| format!(" --{} {}", allow_flag(has_rules), name(&hazard_of(mistake)));
+    let flag = |mistake| format!(" --{} {}", allow_flag(has_rules), hazard_of(mistake).name());
     PrefixMistake::all_in(prefix).into_iter().map(flag).collect()
 }
 

@@ -2,12 +2,10 @@
 
 use super::duration::duration;
 use super::reload;
-use crate::cli::output::name;
 use balsa_wire::revisions::Revisions;
 use balsa_wire::time::Moment;
 use balsa_wire::zone::TypedMoment;
 use clap::{Args as ClapArgs, ValueEnum};
-use serde::Serialize;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -186,8 +184,7 @@ pub struct SourceArgs {
 }
 
 /// A likely mistake, which a command rejects unless it is allowed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Hazard {
     /// A prefix that is empty, or has an empty part
     EmptyPrefix,
@@ -214,6 +211,11 @@ pub enum Hazard {
 }
 
 impl Hazard {
+    /// Returns the value of `--allow` for this hazard.
+    pub(super) fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
     /// Fails with all reasons whose hazards are not `allowed`, and says how `flag` allows them.
     pub(in crate::cli) fn reject(
         mut found: Vec<(Hazard, String)>,
@@ -225,7 +227,7 @@ impl Hazard {
             return Ok(());
         }
 
-        let names = Vec::from_iter(BTreeSet::from_iter(found.iter().map(|(hazard, _)| name(hazard))));
+        let names = Vec::from_iter(BTreeSet::from_iter(found.iter().map(|(hazard, _)| hazard.name())));
         let reasons = Vec::from_iter(found.into_iter().map(|(_, why)| why));
         Err(format!(
             "{}. Nothing was changed. If that is intended, add --{flag} {}",

@@ -2,8 +2,8 @@
 
 use super::exclude::Exclusions;
 use crate::cli::output::Output;
-use crate::cli::output::terminal::{JsonStyle, pretty};
 use crate::cli::requests::batch::Change;
+use crate::cli::terminal::{JsonStyle, pretty};
 use balsa_wire::kv::Item;
 use serde::Serialize;
 use similar::{ChangeTag, TextDiff};

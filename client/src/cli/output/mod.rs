@@ -1,13 +1,12 @@
 //! Printing of results and errors, as text or JSON. A closed pipe is not reported, but other write errors,
 //! such as a full disk, are.
 
-pub(super) mod terminal;
-
 pub(super) mod table;
 
 pub(super) mod hints;
 
 use super::args::Format;
+use super::terminal::{self, JsonStyle};
 use crate::client::NodeStatus;
 use crate::failover::Measurement;
 use balsa_wire::access::Anonymous;
@@ -24,7 +23,6 @@ use std::borrow::Cow;
 use std::io::{self, IsTerminal as _, Write};
 use std::sync::{Arc, OnceLock};
 use table::{Cell, table};
-use terminal::JsonStyle;
 
 /// Prints results to standard output and diagnostics to standard error, in the selected format.
 #[derive(Clone, Debug)]

@@ -7,8 +7,8 @@ use super::{DEPTH_MAX, EXPANDED_BYTES_MAX, is_null, object, value_json, variable
 use crate::cli::args::FileFormat;
 use crate::cli::files::mistakes::Mistakes;
 use crate::cli::files::value::{json_item, string};
-use crate::cli::output::terminal::compact;
 use crate::cli::requests::keys::is_folder_marker;
+use crate::cli::terminal::compact;
 use anyhow::{bail, ensure};
 use balsa_wire::kv::Item;
 use indexmap::IndexMap;

@@ -5,7 +5,7 @@ use super::{DEPTH_MAX, DUPLICATE, child_path, value_json};
 use crate::cli::files::mistakes::Mistakes;
 use crate::cli::files::value::json_item;
 use crate::cli::output::json;
-use crate::cli::output::terminal::{JsonStyle, compact, pretty};
+use crate::cli::terminal::{JsonStyle, compact, pretty};
 use anyhow::Context as _;
 use balsa_wire::kv::Item;
 use indexmap::IndexMap;
