@@ -32,6 +32,7 @@ $balsa role put r --allow shop/=read --member nobody:alice
 $balsa put password -
 echo | $balsa put password -
 $balsa delete tenants/
+$balsa delete tenants/1/a tenants/
 $balsa range tenants/ --start 1/a
 $balsa put version 1.10
 $balsa put key @a.json

@@ -81,6 +81,15 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
         return Err(CliError::Usage("--if-revision is for a single key".to_owned()));
     }
 
+    // An earlier key must not be deleted before a later one fails. Without read permission, only the deletion can tell.
+    for key in args.keys.iter().skip(1) {
+        if let Some(mistake) = mistake_if_absent(key)
+            && matches!(client.get(key).await, Ok(None))
+        {
+            return Err(mistake);
+        }
+    }
+
     for key in args.keys {
         let mut request = client.delete(&key);
         if let Some(revision) = args.if_revision {
@@ -97,17 +106,24 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
         }
 
         let done = request.await?;
-        if !done.deleted && key.contains('*') {
-            let why = format!("`{key}` does not exist; its `*` is no wildcard, but part of the name");
-            return Err(CliError::Failed(why));
-        }
-        if !done.deleted && key.ends_with('/') {
-            let why = format!("`{key}` is no key; `balsa delete-prefix` deletes the keys of a folder");
-            return Err(CliError::Failed(why));
+        if let Some(mistake) = mistake_if_absent(&key).filter(|_| !done.deleted) {
+            return Err(mistake);
         }
         output.deleted(&done);
     }
     Ok(())
+}
+
+/// Returns the error for a name that was probably meant as a pattern or a folder, unless such a key exists.
+fn mistake_if_absent(key: &str) -> Option<CliError> {
+    let why = if key.contains('*') {
+        format!("`{key}` does not exist; its `*` is no wildcard, but part of the name")
+    } else if key.ends_with('/') {
+        format!("`{key}` is no key; `balsa delete-prefix` deletes the keys of a folder")
+    } else {
+        return None;
+    };
+    Some(CliError::Failed(why))
 }
 
 pub(super) async fn increment(
