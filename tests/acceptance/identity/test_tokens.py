@@ -33,6 +33,11 @@ class Tokens(Test):
         flags = [f"--member={member}" for member in members]
         return self.cluster.as_admin("role", "put", role, f"--allow={role}/=read,write,lock", *flags)
 
+    def allow_through_api(self, role, *members):
+        """Like `allow`, but also for members of unknown issuers, which the CLI rejects."""
+        body = {"allow": [{"prefix": f"{role}/", "can": ["read", "write", "lock"]}], "members": members}
+        self.cluster.http("PUT", f"/v1/roles/{role}", self.cluster.admin, json=body).raise_for_status()
+
     def assert_writes(self, token, allowed, denied=()):
         for prefixes, http, grpc in [(allowed, 200, OK), (denied, 403, PERMISSION_DENIED)]:
             for prefix in prefixes:
@@ -46,7 +51,9 @@ class Tokens(Test):
         self.allow("ops", "group:sso:Site Reliability")
         self.allow("own", "sso:alice", "bob")
         self.allow("bots", "sso:bot-*")
-        self.assertIn("no issuer `other`", self.allow("other", "other:alice", "group:other:shop"))
+        with self.assertRaisesRegex(AssertionError, "no issuer `other`"):
+            self.allow("other", "other:alice", "group:other:shop")
+        self.allow_through_api("other", "other:alice", "group:other:shop")
 
         alice = issuer.token(groups=["shop", "Site Reliability", "unlisted"])
         self.assert_writes(alice, ["shop", "ops", "own"], ["bots", "other"])
@@ -344,7 +351,7 @@ class Tokens(Test):
     def test_a_certificate_cannot_pose_as_a_caller_or_a_group(self):
         ca, ca_key = self_signed(self.root, "clients")
         self.start(flags=["--etcd-client-ca", ca])
-        self.allow("shop", "sso:alice", "group:sso:shop", "later:*", "web")
+        self.allow_through_api("shop", "sso:alice", "group:sso:shop", "later:*", "web")
 
         extensions = self.root / "extensions"
         extensions.write_text("basicConstraints=CA:FALSE")
