@@ -50,7 +50,8 @@ struct MemberContact {
     /// When the member last responded, or was first listed if it never has, in milliseconds since the Unix
     /// epoch.
     responded_ms: u64,
-    is_silent: bool,
+    /// When the member was found silent, if it has not responded since.
+    silent_since_ms: Option<u64>,
 }
 
 /// A shared handle to the latest [`RecentActivity`].
@@ -155,28 +156,34 @@ impl RecentActivity {
     }
 
     fn note_member(&mut self, now_ms: u64, status: &Status, member: &MemberStatus) {
+        // A member that has just appeared in the cluster status is assumed to be responsive.
+        let new = MemberContact { responded_ms: now_ms, silent_since_ms: None };
+        let seen = self.members.entry(member.id).or_insert(new);
+
         let responds = match member.active {
             _ if Some(member.id) == status.node => Some(true),
             Some(is_active) => Some(is_active || member.impairment.is_some()),
             // If the leader's report on a member's health is unavailable, rely on this node's own last
-            // contact with the member.
-            None => member.heard_ms_ago.map(|ms| ms < 2 * INTERVAL.as_millis() as u64),
+            // contact with the member. A message from before the member fell silent does not revive it.
+            None => member.heard_ms_ago.map(|ms| {
+                let is_new = seen.silent_since_ms.is_none_or(|since_ms| now_ms.saturating_sub(ms) > since_ms);
+                is_new && ms < 2 * INTERVAL.as_millis() as u64
+            }),
         };
 
-        // A member that has just appeared in the cluster status is assumed to be responsive.
-        let new = MemberContact { responded_ms: now_ms, is_silent: false };
-        let seen = self.members.entry(member.id).or_insert(new);
-        let was_silent = std::mem::replace(&mut seen.is_silent, responds == Some(false));
-        if responds == Some(true) {
-            seen.responded_ms = now_ms;
-        }
-
-        let is_silent = seen.is_silent;
         let slot = member.slot;
-        if is_silent && !was_silent {
-            self.happened(now_ms, format!("Slot {slot} stopped responding."));
-        } else if was_silent && responds == Some(true) {
-            self.happened(now_ms, format!("Slot {slot} is responding again."));
+        match responds {
+            Some(true) => {
+                seen.responded_ms = now_ms;
+                if seen.silent_since_ms.take().is_some() {
+                    self.happened(now_ms, format!("Slot {slot} is responding again."));
+                }
+            }
+            Some(false) if seen.silent_since_ms.is_none() => {
+                seen.silent_since_ms = Some(now_ms);
+                self.happened(now_ms, format!("Slot {slot} stopped responding."));
+            }
+            _ => {}
         }
     }
 
@@ -311,6 +318,25 @@ mod tests {
             ["Slot 2 is responding again.", "Slot 2 stopped responding.", "This node was started."]
         );
         assert_eq!(activity.response(3_000, 6_000).at_ms, [5_000, 6_000]);
+    }
+
+    #[test]
+    fn a_dead_member_stays_silent_when_the_leader_stops_reporting() {
+        let mut activity = RecentActivity::default();
+        for (at_ms, active, heard_ms_ago) in [
+            (1_000, Some(true), Some(0)),
+            (2_000, Some(false), Some(500)),
+            (3_000, None, Some(1_500)),
+            (4_000, None, None),
+            (5_000, None, Some(3_500)),
+            (6_000, None, Some(100)),
+        ] {
+            let member = MemberStatus { heard_ms_ago, ..member(2, active, 0) };
+            activity.note_member(at_ms, &status(0, Vec::new()), &member);
+        }
+
+        let events: Vec<_> = activity.events.iter().map(|event| (event.at_ms, event.text.as_str())).collect();
+        assert_eq!(events, [(6_000, "Slot 2 is responding again."), (2_000, "Slot 2 stopped responding.")]);
     }
 
     #[test]
