@@ -150,6 +150,9 @@ pub struct LockState {
     pub holder: Option<LockHolder>,
     /// The number of requests that are waiting for the lock.
     pub waiting: u64,
+    /// The first 1,000 waiting requests, in the order in which they will get the lock.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiters: Vec<Waiter>,
     /// Whether a client of the etcd API holds a lock with this name, which excludes the clients of this API.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held_through_etcd: bool,
@@ -172,12 +175,28 @@ pub struct LockHolder {
     /// The lock holder's label from the `Balsa-Owner` header, or else the name of the caller that acquired the lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
+    /// The name of the caller that acquired the lock. Absent if that caller had no credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub principal: Option<String>,
     /// The time since the lock was acquired, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_ms: Option<u64>,
     /// The time until the lock is released unless its lease is renewed, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remaining_ms: Option<u64>,
+}
+
+/// A request that waits for a lock.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Waiter {
+    /// The label from the request's `Balsa-Owner` header, or else the caller's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// The caller's name. Absent if the caller had no credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub principal: Option<String>,
 }
 
 /// The response to `GET /v1/locks`.
@@ -203,9 +222,15 @@ pub struct HeldLock {
     /// The number of requests that are waiting for the lock.
     #[serde(default)]
     pub waiting: u64,
+    /// The first 10 waiting requests, in the order in which they will get the lock. Only a caller with the `lock` permission sees them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiters: Vec<Waiter>,
     /// The lock holder's label from the `Balsa-Owner` header, or else the name of the caller that acquired the lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
+    /// The name of the caller that acquired the lock. Absent if that caller had no credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub principal: Option<String>,
     /// The time since the lock was acquired, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_ms: Option<u64>,

@@ -17,13 +17,16 @@ use balsa_store::access::Scope;
 use balsa_store::command::{AcquireLock, LockQueued, LockReleased, Operation, Permission, ReleaseLock};
 use balsa_store::{LockInfo, View};
 use balsa_wire::leases::{
-    AcquireLock as Acquire, HeldLock, LockAnswer, LockHolder, LockState, LocksAnswer, ReleaseAnswer,
+    AcquireLock as Acquire, HeldLock, LockAnswer, LockHolder, LockState, LocksAnswer, ReleaseAnswer, Waiter,
 };
 use balsa_wire::{duration, header, percent};
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The most waiters that `GET /v1/locks` names for each lock, which bounds the size of a page.
+const LISTED_WAITERS_MAX: usize = 10;
 
 /// The default time to live of the lease that is created for a lock, in milliseconds.
 const TTL_MS: u64 = 10_000;
@@ -189,6 +192,7 @@ pub(super) async fn get(context: RequestContext, head: RequestHead) -> Result<Re
         holder
     });
     state.waiting = view.lock_length(name.as_bytes()).saturating_sub(1);
+    state.waiters = describe_waiters(view, name.as_bytes(), LIST_MAX);
     if state.holder.is_none() {
         let (view, name) = (view.clone(), Bytes::copy_from_slice(name.as_bytes()));
         let is_held = context.read_small(move || view.is_held_through_etcd(&name)).await?;
@@ -204,10 +208,27 @@ fn describe_holder(context: &RequestContext, view: &View, entry: &LockInfo) -> L
     holder.token = entry.token;
     holder.lease = entry.lease;
     holder.ttl_ms = entry.ttl_ms;
-    holder.owner = Some(entry.holder.clone()).filter(|owner| !owner.is_empty());
+    holder.owner = known(&entry.holder);
+    holder.principal = known(&entry.principal);
     holder.held_ms = (entry.held_since_ms != 0).then(|| now_ms.saturating_sub(entry.held_since_ms));
     holder.remaining_ms = remaining_ms_of(context, view, entry.lease);
     holder
+}
+
+/// Describes the first `at_most` requests that wait for a lock.
+fn describe_waiters(view: &View, name: &[u8], at_most: usize) -> Vec<Waiter> {
+    let describe = |entry: LockInfo| {
+        let mut waiter = Waiter::default();
+        waiter.owner = known(&entry.holder);
+        waiter.principal = known(&entry.principal);
+        waiter
+    };
+    view.lock(name).skip(1).take(at_most).map(describe).collect()
+}
+
+/// Converts a name from the store, where an unknown one is empty.
+fn known(name: &str) -> Option<String> {
+    (!name.is_empty()).then(|| name.to_owned())
 }
 
 /// Handles `GET /v1/locks`, which lists the locks.
@@ -243,7 +264,11 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<R
         lock.name = String::from_utf8_lossy(name).into_owned();
         lock.token = *token;
         lock.waiting = view.lock_length(name).saturating_sub(1);
+        if read.caller().check(Permission::Lock, Scope::One(name)).is_ok() {
+            lock.waiters = describe_waiters(view, name, LISTED_WAITERS_MAX);
+        }
         lock.owner = holder.owner;
+        lock.principal = holder.principal;
         lock.held_ms = holder.held_ms;
         lock.remaining_ms = holder.remaining_ms;
         lock

@@ -24,20 +24,27 @@ pub(super) async fn list(context: RequestContext, head: RequestHead) -> Result<J
     Ok(Json(Prefixes { prefixes: context.read_history(move || describe(&view, &caller)).await? }))
 }
 
-/// Returns the rules and quotas of the prefixes that the caller may read, in order.
+/// Returns the rules and quotas of the prefixes that the caller may read, in order. Of a prefix that contains
+/// one of the caller's own, returns only the quota's limits, because its use reveals other teams' keys.
 fn describe(view: &View, caller: &Caller) -> Result<Vec<PrefixStatus>, HistoryError> {
     let rules = view.prefix_rules().all();
     let mut all = BTreeMap::<Bytes, PrefixStatus>::new();
 
     // List the rules. The one for each folder concerns every caller, and its name reveals no keys.
     for (prefix, state) in rules {
-        if prefix != EACH_FOLDER && !caller.may_read_prefix(prefix) {
+        let is_readable = prefix == EACH_FOLDER || caller.may_read_prefix(prefix);
+        let limits_caller = state.rule.has_quota() && caller.has_part_of_prefix(prefix);
+        if !is_readable && !limits_caller {
             continue;
         }
 
         let status = all.entry(prefix.clone()).or_default();
         status.max_bytes = state.rule.max_bytes;
         status.max_keys = state.rule.max_keys;
+        if !is_readable {
+            continue;
+        }
+
         status.counting = state.uncounted.is_some();
         if let Some(kept) = state.kept {
             let history = view.clone().with_kept_history((Bound::Included(prefix), Bound::Included(prefix)));

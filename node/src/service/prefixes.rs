@@ -17,6 +17,11 @@ impl Caller {
         let end = end_of_prefix(prefix);
         self.rights().check(Permission::Read, Scope::Range(prefix, end.as_deref())).is_ok()
     }
+
+    /// Returns whether a role grants the caller some part of a prefix, so that the prefix's quota limits its keys.
+    pub(crate) fn has_part_of_prefix(&self, prefix: &[u8]) -> bool {
+        self.rights().rules().iter().any(|rule| rule.prefix.as_bytes().starts_with(prefix))
+    }
 }
 
 impl RequestContext {

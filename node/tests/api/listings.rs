@@ -330,7 +330,7 @@ async fn a_lock_names_its_key_only_to_a_caller_that_may_read_the_key() {
 }
 
 #[tokio::test]
-async fn prefix_rules_and_quotas_are_listed_only_for_wholly_readable_prefixes() {
+async fn a_quota_shows_its_use_only_to_a_caller_that_may_read_the_whole_prefix() {
     let node = start().await;
     put_all(&node, &["a/b/1", "c/1"]);
     // `a/b/` has a rule but no quota, and `c/` has an inherited quota but no rule.
@@ -341,15 +341,40 @@ async fn prefix_rules_and_quotas_are_listed_only_for_wholly_readable_prefixes() 
     for (grants, expected) in [
         ("read=", json!(["*/", "a/", "a/b/", "c/"])),
         ("read=a/", json!(["*/", "a/", "a/b/"])),
-        ("read=a/b/", json!(["*/", "a/b/"])),
+        ("read=a/b/", json!(["*/", "a/", "a/b/"])),
         ("read=c/", json!(["*/", "c/"])),
-        ("read=a/b/1 read=c/1", json!(["*/"])),
-        ("read=a/{end} read=c/{end}", json!(["*/"])),
+        ("read=a/b/1 read=c/1", json!(["*/", "a/"])),
+        ("read=a/{end} read=c/{end}", json!(["*/", "a/"])),
         ("write= lock=", json!(["*/"])),
     ] {
         let listed = read_with(&node, grants, "GET /v1/prefixes").await;
         assert_eq!(column(&listed["prefixes"], "prefix"), expected, "{grants}");
     }
+
+    let listed = read_with(&node, "read=a/b/", "GET /v1/prefixes").await;
+    let limits_only = json!({ "prefix": "a/", "max_keys": 100, "counting": false, "inherited": false });
+    assert_eq!(listed["prefixes"][1], limits_only);
+}
+
+#[tokio::test]
+async fn a_lock_names_its_waiters_in_order_to_a_caller_that_may_take_it() {
+    let node = start().await;
+    let labels: Vec<String> = (0..13).rev().map(|number| format!("host-{number}")).collect();
+    for label in &labels {
+        let request = AcquireLock { holder: label.clone(), wait_ms: 60_000, ..lock("job") };
+        node.server.apply_as("root", Operation::AcquireLock(request));
+    }
+
+    let state = read_with(&node, "lock=job", "GET /v1/locks/job").await;
+    assert_eq!(state["holder"]["principal"], "root");
+    assert_eq!(column(&state["waiters"], "owner"), json!(labels[1..]));
+    assert_eq!(state["waiters"][0]["principal"], "root");
+
+    let page = read_with(&node, "lock=", "GET /v1/locks").await;
+    assert_eq!(column(&page["locks"][0]["waiters"], "owner"), json!(labels[1..11]));
+
+    let page = read_with(&node, "read=", "GET /v1/locks").await;
+    assert_eq!((&page["locks"][0]["waiting"], &page["locks"][0]["waiters"]), (&json!(12), &Value::Null));
 }
 
 #[tokio::test]

@@ -430,7 +430,7 @@ the command is killed as soon as that is noticed, normally within a second.
 The command's writes through `balsa` or a client library are rejected once the lock is lost. For other
 systems, the command receives its fencing token in BALSA_LOCK_TOKEN.")]
     Lock(LockArgs),
-    /// List the held locks with their holders, how long they have been held, and the number of waiters
+    /// List the held locks with their holders, how long they have been held, and their waiters in order
     Locks {
         /// List only the locks with this name prefix
         prefix: Option<String>,

@@ -7,7 +7,7 @@ use crate::cli::output::table::{Cell, table};
 use crate::cli::requests::permitted;
 use balsa_wire::access::Right;
 use balsa_wire::duration::spoken;
-use balsa_wire::leases::{HeldLock, LockHolder};
+use balsa_wire::leases::{HeldLock, LockHolder, Waiter};
 
 /// A lock of the etcd API is a key like any other, so finding them all would take a scan of the store.
 const OMISSION: &str = "locks of the etcd API are keys, and are not listed";
@@ -20,6 +20,15 @@ pub(super) async fn locks(client: &Client, output: &Output, prefix: &str) -> Res
     })
     .await?;
 
+    // The list names only the first waiters of each lock, and none without the `lock` permission.
+    for lock in all.iter_mut().filter(|lock| (1..lock.waiting).contains(&(lock.waiters.len() as u64))) {
+        let state = client.lock_state(&lock.name).await?;
+        if state.holder.is_some_and(|holder| holder.token == lock.token) {
+            lock.waiting = state.waiting;
+            lock.waiters = state.waiters;
+        }
+    }
+
     if all.is_empty() {
         output.note(&format!("no lock is held; {OMISSION}"));
     } else {
@@ -27,7 +36,8 @@ pub(super) async fn locks(client: &Client, output: &Output, prefix: &str) -> Res
     }
     if output.is_terminal() && !all.is_empty() {
         let rows = all.iter().map(|lock| row(output, lock).map(Cell::plain).to_vec());
-        output.line(table(&["lock", "held by", "for", "waiting", "ends unless renewed"], rows).trim_end());
+        let header = ["lock", "held by", "for", "waiting", "ends unless renewed", "principal", "queue"];
+        output.line(table(&header, rows).trim_end());
         return Ok(());
     }
     for lock in &all {
@@ -53,15 +63,34 @@ pub(super) async fn read(client: &Client, prefix: &str) -> Result<Vec<HeldLock>,
     }
 }
 
-fn row(output: &Output, lock: &HeldLock) -> [String; 5] {
+fn row(output: &Output, lock: &HeldLock) -> [String; 7] {
     let time = |ms: Option<u64>| ms.map_or_else(|| "-".to_owned(), spoken);
+    let text = |text: Option<&str>| output.text(text.unwrap_or("-")).into_owned();
     [
-        output.text(&lock.name).into_owned(),
-        lock.owner.as_ref().map_or_else(|| "-".to_owned(), |owner| output.text(owner).into_owned()),
+        text(Some(&lock.name)),
+        text(lock.owner.as_deref()),
         time(lock.held_ms),
         lock.waiting.to_string(),
         time(lock.remaining_ms),
+        text(lock.principal.as_deref()),
+        text(queue(lock).as_deref()),
     ]
+}
+
+/// Lists a lock's waiters in order, as in `ci-7 (deploy), ci-8 (deploy)`. Returns `None` if none is known.
+fn queue(lock: &HeldLock) -> Option<String> {
+    let describe = |waiter: &Waiter| match (&waiter.owner, &waiter.principal) {
+        (Some(owner), Some(principal)) if owner != principal => format!("{owner} ({principal})"),
+        (owner, _) => owner.as_deref().unwrap_or("unknown").to_owned(),
+    };
+
+    let mut names: Vec<String> = lock.waiters.iter().map(describe).collect();
+    match lock.waiting.saturating_sub(names.len() as u64) {
+        _ if names.is_empty() => return None,
+        0 => {}
+        unnamed => names.push(format!("and {unnamed} more")),
+    }
+    Some(names.join(", "))
 }
 
 pub(super) async fn unlock(client: &Client, output: &Output, name: &str) -> Result<(), CliError> {

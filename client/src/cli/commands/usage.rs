@@ -6,7 +6,7 @@ use crate::cli::output::Output;
 use crate::cli::output::table::{Cell, size, table};
 use crate::cli::requests::permitted;
 use balsa_wire::access::Right;
-use balsa_wire::prefixes::PrefixStatus;
+use balsa_wire::prefixes::{EACH_FOLDER, PrefixStatus};
 use balsa_wire::usage::{Traffic, Usage, UsageAnswer};
 
 pub(super) async fn du(client: &Client, output: &Output, prefix: &str) -> Result<(), CliError> {
@@ -118,7 +118,8 @@ pub(super) fn quota_use(output: &Output, status: &PrefixStatus) -> [Option<Strin
     let keys = [status.keys, status.max_keys].map(|keys| keys.map(|keys| keys.to_string()));
     [sizes, keys].map(|pair| match pair {
         [Some(used), Some(limit)] => Some(format!("{used} of {limit}")),
-        [None, Some(limit)] => Some(format!("{limit} each")),
+        [None, Some(limit)] if status.prefix == EACH_FOLDER => Some(format!("{limit} each")),
+        [None, Some(limit)] => Some(format!("at most {limit}")),
         [used, None] => used,
     })
 }

@@ -37,6 +37,8 @@ pub struct LockInfo {
     pub shown: (Bytes, Bytes),
     /// The lock holder's description of itself, or else the caller's name. Empty if both are unknown.
     pub holder: String,
+    /// The name of the caller that made the request. Empty if the caller was anonymous.
+    pub principal: String,
     /// The time at which the lock was granted, in milliseconds of cluster time, or 0 if unknown.
     pub held_since_ms: u64,
 }
@@ -144,7 +146,8 @@ fn lock_info(token: u64, request: LockRequest) -> LockInfo {
         lease: request.lease,
         ttl_ms: request.ttl_ms,
         shown: (request.key, request.value),
-        holder: if request.holder.is_empty() { request.owner } else { request.holder },
+        holder: if request.holder.is_empty() { request.owner.clone() } else { request.holder },
+        principal: request.owner,
         held_since_ms: request.held_since_ms,
     }
 }
