@@ -12,7 +12,7 @@ import sys
 from urllib.parse import quote
 
 PROGRAMS = ("balsa-node", "balsa-client", "balsa-deploy")
-CONSOLE_LIBRARIES = (("htm", "3.1.1", "Apache-2.0"), ("js-yaml", "5.7.0", "MIT"), ("preact", "10", "MIT"))
+CONSOLE_LIBRARIES = (("diff", "10.0.1", "BSD-3-Clause"), ("htm", "3.1.1", "Apache-2.0"), ("js-yaml", "5.7.0", "MIT"), ("preact", "10", "MIT"))
 
 
 def linked(direct, roots):

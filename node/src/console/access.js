@@ -1,10 +1,14 @@
 /** The Access view: every principal, with its kinds of credentials and its permissions. Users who are not administrators see their own. */
 import { html, useState } from './preact.js';
-import { Command, Wrong, ask, count, scopeNames, scopeOf, usePage, useTicking, visible } from './kit.js';
+import { count, visible } from './format.js';
+import { useLoader } from './loader.js';
+import { scopeNames, scopeOf } from './rights.js';
+import { session } from './session.js';
+import { LOADED_ROWS, Table } from './table.js';
 
 /** @typedef {{ name: string, credentials: string[], roles: string[], admin: boolean, allow: { prefix: string, can: string[] }[], leases: number, shared: boolean }} Principal */
 
-/** @param {import('./kit.js').Rule} rule */
+/** @param {import('./rights.js').Rule} rule */
 const covered = rule => scopeNames([scopeOf(rule)]) || 'all keys';
 /** @param {Principal} principal */
 const permissions = ({ admin, allow }) => admin ? ['everything'] : allow.length ? allow.map(rule => `${rule.can.join(', ')} ${covered(rule)}`) : ['nothing'];
@@ -12,7 +16,7 @@ const permissions = ({ admin, allow }) => admin ? ['everything'] : allow.length 
 const credentials = principal => principal.credentials.map(kind => kind === 'nothing' ? 'none needed' : kind.replace('_', ' ')).join(', ') || 'none';
 
 export function Access() {
-  const { rights } = usePage();
+  const { rights } = session;
   if (rights.isAdmin) return html`<${Principals} />`;
 
   const roles = rights.roles.filter(role => role !== 'anonymous');
@@ -22,22 +26,24 @@ export function Access() {
       <tbody>${rights.rules.map(rule => html`<tr><td class="mono">${visible(covered(rule))}</td><td data-label="May">${rule.can.join(', ')}</td></tr>`)}</tbody></table>`}`;
 }
 
+/** @type {import('./table.js').Column<Principal>[]} */
+const COLUMNS = [
+  { name: 'Name', style: 'mono', value: row => row.name },
+  { name: 'Credentials', value: credentials, cell: row => html`${credentials(row)}${row.shared && html`<div class="old">An etcd user and tokens share this name, its roles and its leases.</div>`}` },
+  { name: 'Roles', value: row => row.roles.filter(role => role !== 'anonymous').join(', ') || 'none' },
+  { name: 'Leases', style: 'nums', value: row => row.leases, cell: row => count(row.leases) },
+  { name: 'May', style: 'mono', value: row => permissions(row).join(' '), cell: row => permissions(row).map(text => html`<div>${visible(text)}</div>`) },
+];
+
 function Principals() {
-  const [page, setPage] = useState(/** @type {{ principals: Principal[], more: boolean } | null} */ (null)), [why, setWhy] = useState('');
-  useTicking(async () => {
-    const answer = await ask('v1/principals');
-    setPage(answer.status === 200 ? JSON.parse(answer.text) : null);
-    setWhy(answer.status === 200 ? '' : answer.problem?.detail ?? 'The request failed.');
-  }, 5_000, []);
-  const anybody = page?.principals.find(principal => principal.credentials.includes('nothing'));
-  return html`<h1 class="spaced">Access</h1><${Wrong} why=${why} />
+  const [wanted, setWanted] = useState(LOADED_ROWS);
+  /** @type {{ data: import('./loader.js').Listing<Principal> | undefined }} */
+  const { data } = useLoader(reader => reader.list('v1/principals', 'principals', 'name', wanted), { intervalMs: 5_000, triggers: [wanted] });
+
+  const anybody = data?.items.find(principal => principal.credentials.includes('nothing'));
+  return html`<h1 class="spaced">Access</h1>
     ${anybody && (anybody.allow.length
       ? html`<p class="old">Anybody who can connect, without any credentials, has the permissions of the role anonymous: ${visible(permissions(anybody).join('; '))}.</p>`
       : html`<p class="soft">Callers without credentials have no permissions.</p>`)}
-    ${page && html`<table class="list"><thead><tr>${['Name', 'Credentials', 'Roles', 'Leases', 'May'].map(text => html`<th>${text}</th>`)}</tr></thead>
-      <tbody>${page.principals.map(one => html`<tr key=${one.name}><td class="mono">${visible(one.name)}</td>
-        <td data-label="Credentials">${credentials(one)}${one.shared && html`<div class="old">An etcd user and tokens share this name, its roles and its leases.</div>`}</td>
-        <td data-label="Roles">${visible(one.roles.filter(role => role !== 'anonymous').join(', ') || 'none')}</td><td class="nums" data-label="Leases">${count(one.leases)}</td>
-        <td class="mono" data-label="May">${permissions(one).map(text => html`<div>${visible(text)}</div>`)}</td></tr>`)}</tbody></table>`}
-    ${page?.more && html`<p class="soft">There are more. To list them all:</p><${Command} run="balsa principals" />`}`;
+    ${data && html`<${Table} name="principals" columns=${COLUMNS} rows=${data.items} id=${(/** @type {Principal} */ row) => row.name} onMore=${data.more && (() => setWanted(2 * wanted))} />`}`;
 }

@@ -1,134 +1,121 @@
-/** The console's shell: navigation, keyboard shortcuts, the token prompt, and the banner for a lost connection. */
-import { html, render, useEffect, useState } from './preact.js';
+/** The console's shell: the header, the current view, the footer and the keyboard shortcuts. */
+import { html, render, useEffect, useLayoutEffect } from './preact.js';
+import { Access } from './access.js';
+import { Account, askForToken } from './account.js';
+import { Notices } from './actions.js';
+import { Changes } from './changes.js';
 import { Cluster } from './cluster.js';
-import { Dialog, Rights, TOKEN_ADVICE, ask, askPerson, clock, copy, curl, go, hasToken, nameCluster, page, place, plain, preference, setPage, setToken, signOut, usePage, visible } from './kit.js';
+import { Dialog, ask } from './dialog.js';
+import { plain, prose, visible } from './format.js';
+import { Keys } from './keys.js';
+import { Limits } from './limits.js';
+import { Load } from './load.js';
+import { Problems, useLoader } from './loader.js';
+import { Locks } from './locks.js';
+import { preferences, toggleTheme, toggleValues } from './preferences.js';
+import { NO_SELECTION, go, place } from './route.js';
+import { identify, redraw, session, useRedraw } from './session.js';
+import { copy, curl } from './widgets.js';
 
-const NAMES = /** @type {Record<string, string>} */ ({ cluster: 'Cluster', keys: 'Keys', changes: 'Changes', locks: 'Locks', load: 'Load', limits: 'Limits', access: 'Access' });
-/** How often to read the user's permissions, which an administrator may change at any time. */
-const RIGHTS_INTERVAL_MS = 5_000;
-/** Imports a module. Each retry uses a new URL, because browsers may cache a failed import. @param {string} file @param {number} tries @returns {Promise<any>} */
-const load = (file, tries) => import(tries ? `${file}?again=${tries}` : file);
-/** Views that are loaded lazily, when they are first opened. @type {Record<string, (tries: number) => Promise<any>>} */
-const OTHERS = { keys: tries => load('./keys.js', tries).then(found => found.Keys), changes: tries => load('./changes.js', tries).then(found => found.Changes), locks: tries => load('./locks.js', tries).then(found => found.Locks), load: tries => load('./load.js', tries).then(found => found.Load), limits: tries => load('./limits.js', tries).then(found => found.Limits), access: tries => load('./access.js', tries).then(found => found.Access) };
-
-function toggleScheme() {
-  const root = document.documentElement;
-  const isDark = (root.dataset.theme ?? (matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light')) === 'dark';
-  root.dataset.theme = isDark ? 'light' : 'dark';
-  preference('theme', root.dataset.theme);
-}
-
-function toggleValues() {
-  preference('values', page.hidesValues ? 'shown' : 'hidden');
-  setPage({ hidesValues: !page.hidesValues });
-}
-
-const keyboard = () => askPerson({
-  title: 'Keyboard shortcuts',
-  text: html`<dl>${[['/', 'find a key'], ['g c, g k, g l', 'cluster, keys, locks'], ['arrows, Enter', 'navigate the key tree'], ['Ctrl S', 'save the value'], ['?', 'this list']]
-    .map(([keys, text]) => html`<dt><kbd>${keys}</kbd></dt><dd>${text}</dd>`)}</dl>`,
-});
-
-/**
- * Keeps `page.rights` up to date, and returns the user's name. Returns null until the first request has finished.
- * @param {number} turn counts the tokens that the user has entered
- */
-function useCaller(turn) {
-  const { needsToken, lostAt } = page;
-  const [caller, setCaller] = useState({ turn: -1, name: '' });
-  useEffect(() => {
-    if (needsToken) return;
-    let isOver = false;
-    const read = async () => {
-      const answer = await ask('v1/whoami', { quiet: true }).catch(() => null);
-      if (isOver) return;
-      // The views open even without an answer, and then report the failure of their own requests.
-      if (answer?.status !== 200) return setCaller(had => (had.turn === turn ? had : { turn, name: '' }));
-
-      const found = JSON.parse(answer.text);
-      setPage({ rights: new Rights(found) });
-      // Without a token in this tab, a proxy may still have signed the user in.
-      const isSignedIn = hasToken() || !['anonymous', 'local'].includes(found.name);
-      setCaller({ turn, name: isSignedIn ? found.name : '' });
-    };
-    read();
-    const timer = setInterval(() => document.hidden || read(), RIGHTS_INTERVAL_MS);
-    return () => { isOver = true; clearInterval(timer); };
-  }, [turn, needsToken, lostAt]);
-  return caller.turn === turn ? caller.name : null;
-}
+/** The views by their route. @type {Map<string, { name: string, View: (props: any) => any }>} */
+const VIEWS = new Map(Object.entries({ Cluster, Keys, Changes, Locks, Load, Limits, Access }).map(([name, View]) => [name.toLowerCase(), { name, View }]));
 
 function App() {
-  const [at, setAt] = useState(place());
-  const [views, setViews] = useState(/** @type {Record<string, any>} */ ({ cluster: Cluster }));
-  const { cluster: name, lostAt, needsToken, toast, dialog } = usePage(), [turn, setTurn] = useState(0);
-  useEffect(() => {
-    const moved = () => setAt(place());
-    let goes = false;
-    const typed = (/** @type {KeyboardEvent} */ event) => {
-      if (/** @type {HTMLElement} */ (event.target).matches?.('input, textarea, select') || event.ctrlKey || event.metaKey || event.altKey || page.dialog) return;
-      const view = /** @type {Record<string, string>} */ ({ c: 'cluster', k: 'keys', l: 'locks' })[event.key];
-      if (goes && view) go({ view, key: '', tab: 'value', search: '' });
-      else if (event.key === '/') { /** @type {HTMLElement | null} */ (document.querySelector('.find input'))?.focus(); event.preventDefault(); }
-      else if (event.key === '?') keyboard();
-      goes = event.key === 'g';
-    };
-    addEventListener('hashchange', moved);
-    addEventListener('keydown', typed);
-    return () => { removeEventListener('hashchange', moved); removeEventListener('keydown', typed); };
-  }, []);
-  useEffect(() => {
-    document.title = `${NAMES[at.view]}${name ? `, ${name}` : ''} (Balsa)`;
-  }, [at.view, name]);
-  useEffect(() => {
-    if (views[at.view]) return;
-    let timer = 0, tries = 0;
-    const load = () => OTHERS[at.view](tries++).then(found => { setViews(had => ({ ...had, [at.view]: found })); setPage({ lostAt: 0 }); }, () => {
-      setPage({ lostAt: page.lostAt || Date.now() });
-      timer = setTimeout(load, 2_000);
-    });
-    load();
-    return () => clearTimeout(timer);
-  }, [at.view]);
-  const user = useCaller(turn);
-  useEffect(() => {
-    // After a lost connection, a port-forward may lead to another cluster. The Cluster view reads the name itself.
-    if (needsToken || lostAt || at.view === 'cluster') return;
-    const read = () => ask('v1/cluster', { quiet: true }).then(answer => nameCluster(JSON.parse(answer.text))).catch(() => {});
-    read();
-    const timer = setInterval(read, 10_000);
-    return () => clearInterval(timer);
-  }, [turn, needsToken, lostAt, at.view]);
-  const askToken = () => askPerson({ title: 'Sign in', text: `${needsToken || TOKEN_ADVICE} The token is stored only in this browser tab.`, field: { label: 'Token', isSecret: true }, action: 'Continue', onYes: typed => { setToken(typed); setTurn(turn + 1); } });
-  useEffect(() => { if (needsToken && !page.dialog) askToken(); }, [needsToken]);
+  useRedraw();
+  return html`<${session.needsToken ? SignIn : Console} key=${session.id} />`;
+}
 
-  // All views but Cluster choose their requests by the user's rights. They wait for them, and start again when they change.
-  const needsRights = at.view !== 'cluster';
-  const View = needsRights && user === null ? null : views[at.view];
-  const viewKey = needsRights ? JSON.stringify([turn, page.rights]) : turn;
-  // The views offer a visitor only what the role anonymous allows, so no rejected request would prompt for a token.
-  const canSignIn = user === '' && !page.rights.isAdmin && !hasToken() && !needsToken;
+/** The page while the user has no valid token. It shows nothing of the previous user. */
+function SignIn() {
+  useLayoutEffect(() => {
+    document.title = 'Sign in (Balsa)';
+    askForToken();
+  }, []);
+  return html`<header class="top"><div><${Brand} /></div></header>
+    <main tabindex="-1"><h1 class="spaced">Sign in to continue.</h1><p class="soft">${prose(session.needsToken)}</p>
+      <button class="button main under" onClick=${askForToken}>Enter a token</button></main><${Dialog} />`;
+}
+
+function Console() {
+  const at = place();
+  const route = VIEWS.has(at.view) ? at.view : 'cluster';
+  const { name: viewName, View } = /** @type {{ name: string, View: any }} */ (VIEWS.get(route));
+
+  // An administrator may change the user's permissions at any time.
+  useLoader(async reader => {
+    identify(await reader.json('v1/whoami'));
+  }, { intervalMs: 5_000, isQuiet: true });
+
+  // For a visitor without any permission, this request also brings up the prompt for a token.
+  const isKnown = session.user !== null;
+  const rights = JSON.stringify(session.rights);
+  const { data: clusterName } = useLoader(async reader => {
+    const { name, cluster } = isKnown ? await reader.json('v1/cluster') : {};
+    return /** @type {string | undefined} */ (name ?? (cluster && `cluster ${cluster.slice(0, 8)}`));
+  }, { intervalMs: Infinity, subject: [isKnown, rights], isQuiet: true });
+  useEffect(() => {
+    document.title = `${viewName}${clusterName ? `, ${clusterName}` : ''} (Balsa)`;
+  }, [viewName, clusterName]);
+
+  // A view chooses its requests by the user's rights, so it starts again when they change, or when the cluster does.
+  const viewKey = [route, rights, session.cluster].join();
+  const request = session.lastRequest;
   return html`
-    <header class="top"><div>
-      <a class="brand" href="#/cluster"><svg viewBox="0 0 26 20" aria-hidden="true">${[1, 7.5, 14].map(y => html`<rect x="0" y=${y} width="26" height="5" rx="2.5" fill="var(--wood-2)" />`)}${[5, 19].map(x => html`<rect x=${x} y="0" width="2" height="20" fill="var(--deep)" />`)}</svg>Balsa</a>
-      ${name && html`<span class="tag" title="The name of this cluster">${name}</span>`}
-      <nav class="nav" aria-label="Views">${Object.entries(NAMES).map(([view, text]) => html`<a href=${`#/${view}`} aria-current=${view === at.view ? 'page' : undefined}>${text}</a>`)}</nav>
-      <div class="find"><input class="field" type="search" value=${at.search} placeholder="Find keys…" aria-label="Find keys by a part of their name"
-        onInput=${(/** @type {any} */ event) => go({ view: 'keys', key: '', search: event.target.value }, at.view === 'keys' && at.search !== '')} /><kbd aria-hidden="true">/</kbd></div>
-      ${user && !needsToken && html`<span class="soft">Signed in as ${visible(user)}</span>`}
-      ${canSignIn && html`<button class="button quiet" onClick=${askToken}>Sign in</button>`}
-      ${hasToken() && html`<button class="button quiet" onClick=${signOut}>Sign out</button>`}
-      <button class="button quiet" onClick=${toggleValues}>${page.hidesValues ? 'Show' : 'Hide'} values</button>
-      <button class="button quiet" aria-label="Toggle dark mode" title="Toggle dark mode" onClick=${toggleScheme}>◐</button>
-    </div></header>
-    ${lostAt ? html`<div class="lost" role="alert">No response from this node since ${clock(lostAt)}. Retrying. If you use a port-forward, restart it.</div>` : null}
-    ${needsToken && !dialog ? html`<div class="lost" role="alert">${needsToken} <button class="button" onClick=${askToken}>Enter a token</button></div>` : null}
-    <main tabindex="-1">${View ? html`<${View} key=${viewKey} place=${at} />` : null}</main>
-    <footer class="foot"><div><span>Last request</span><code>${plain(curl(page.hidesValues && page.request.body ? { ...page.request, body: '…' } : page.request))}</code><button class="button quiet" onClick=${() => copy(curl(page.request))}>Copy</button><button class="button quiet push" onClick=${keyboard}>Keyboard</button></div></footer>
-    ${toast && html`<div class="toast" role="status">${toast.text}${toast.action && html`<button onClick=${() => { setPage({ toast: null }); toast.act?.(); }}>${toast.action}</button>`}</div>`}
+    <div class="pinned"><header class="top"><div>
+      <${Brand} />
+      ${clusterName && html`<span class="tag" title="The name of this cluster">${visible(clusterName)}</span>`}
+      <nav class="nav" aria-label="Views">${[...VIEWS].map(([id, { name }]) => html`<a href=${`#/${id}`} aria-current=${id === route ? 'page' : undefined}>${name}</a>`)}</nav>
+      <div class="find"><input class="field" type="search" value=${isKnown ? at.search : ''} placeholder="Find keys…" aria-label="Find keys by a part of their name"
+        onInput=${(/** @type {any} */ event) => search(event.target.value)} /><kbd aria-hidden="true">/</kbd></div>
+      <${Account} />
+      <button class="button quiet" onClick=${() => { toggleValues(); redraw(); }}>${preferences.hidesValues ? 'Show' : 'Hide'} values</button>
+      <button class="button quiet" aria-label="Toggle dark mode" title="Toggle dark mode" onClick=${toggleTheme}>◐</button>
+    </div></header><div class="alerts"><${Problems} /></div></div>
+    <main tabindex="-1">${isKnown && html`<${View} key=${viewKey} place=${at} />`}</main>
+    <${Notices} />
+    <footer class="foot"><div><span>Last request</span><code>${plain(curl(preferences.hidesValues && request.body ? { ...request, body: '…' } : request))}</code>
+      <button class="button quiet" onClick=${() => copy(curl(request))}>Copy</button><button class="button quiet push" onClick=${showShortcuts}>Keyboard</button></div></footer>
     <${Dialog} />`;
 }
 
-const theme = preference('theme');
-if (theme) document.documentElement.dataset.theme = theme;
+const Brand = () => html`<a class="brand" href="#/cluster"><svg viewBox="0 0 26 20" aria-hidden="true">
+  ${[1, 7.5, 14].map(y => html`<rect x="0" y=${y} width="26" height="5" rx="2.5" fill="var(--wood-2)" />`)}
+  ${[5, 19].map(x => html`<rect x=${x} y="0" width="2" height="20" fill="var(--deep)" />`)}</svg>Balsa</a>`;
+
+/** Shows the keys that match a text. Only the first letter adds an entry to the browser's history. @param {string} text */
+function search(text) {
+  const before = place();
+  go({ view: 'keys', key: '', search: text }, before.view === 'keys' && before.search !== '');
+}
+
+const SHORTCUTS = {
+  '/': 'find a key',
+  'g c, g k, g l': 'cluster, keys, locks',
+  'arrows, Enter': 'navigate the key tree',
+  'Ctrl S': 'save the value',
+  'g m': 'the newest message',
+  '?': 'this list',
+};
+const showShortcuts = () => ask({ title: 'Keyboard shortcuts', text: html`<dl>${Object.entries(SHORTCUTS).map(([keys, text]) => html`<dt><kbd>${keys}</kbd></dt><dd>${text}</dd>`)}</dl>` });
+
+let previousKey = '';
+addEventListener('keydown', event => {
+  if (session.question || session.needsToken) return;
+
+  const focus = (/** @type {string} */ selector) => {
+    /** @type {HTMLElement | null} */ (document.querySelector(selector))?.focus();
+    event.preventDefault();
+  };
+  const isTyping = /** @type {HTMLElement} */ (event.target).matches?.('input, textarea, select');
+  if (isTyping || event.ctrlKey || event.metaKey || event.altKey) return;
+
+  const view = /** @type {Record<string, string>} */ ({ c: 'cluster', k: 'keys', l: 'locks' })[event.key];
+  if (previousKey === 'g' && view) go({ ...NO_SELECTION, view });
+  else if (previousKey === 'g' && event.key === 'm') focus('.toast:last-child button');
+  else if (event.key === '/') focus('.find input');
+  else if (event.key === '?') showShortcuts();
+  previousKey = event.key;
+});
+addEventListener('hashchange', redraw);
+
 render(html`<${App} />`, document.body);

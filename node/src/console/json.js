@@ -1,9 +1,9 @@
-/** JSON tokenizing, validation, formatting and diffing. It works on text and never re-serializes, so 64-bit numbers and forms such as 250.00 are preserved. */
+/** JSON tokenizing, validation and formatting. It works on text and never re-serializes, so 64-bit numbers and forms such as 250.00 are preserved. */
 
 /** @typedef {{ at: number, text: string, kind: 'text' | 'num' | 'word' | 'sign' | 'space' | 'odd' }} Token */
 /** @typedef {{ at: number, why: string }} Fault */
 
-const TOKEN = /("(?:[^"\\\u0000-\u001f]|\\(?:["\\/bfnrt]|u[\da-fA-F]{4}))*")|(-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?(?![\w.]))|(true|false|null)(?!\w)|([{}[\],:])|(\s+)|("?[^\s{}[\],:"]*"?)/gy;
+const TOKEN = /("(?:[^"\\\u0000-\u001f]|\\(?:["\\/bfnrt]|u[\da-fA-F]{4}))*")|(-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?(?![\w.]))|(true|false|null)(?!\w)|([{}[\],:])|([ \t\r\n]+)|("?[^\s{}[\],:"]*"?)/gy;
 const KINDS = /** @type {Token['kind'][]} */ (['text', 'num', 'word', 'sign', 'space', 'odd']);
 
 /** @param {string} text @returns {Token[]} */
@@ -18,7 +18,8 @@ export function tokens(text) {
   return found;
 }
 
-const solid = (/** @type {string} */ text) => tokens(text).filter(token => token.kind !== 'space');
+/** Returns the tokens without the whitespace. @param {string} text */
+export const solid = text => tokens(text).filter(token => token.kind !== 'space');
 
 /** Returns the first JSON syntax error in the text, or undefined if the text is valid. @param {string} text @returns {Fault | undefined} */
 export function fault(text) {
@@ -92,9 +93,6 @@ export function unquoted(text) {
   try { return text.startsWith('"') ? JSON.parse(text) : null; } catch { return null; }
 }
 
-/** Minifies valid JSON. @param {string} text */
-export const compact = text => solid(text).map(token => token.text).join('');
-
 /**
  * Splits a valid JSON object or array into pairs of a decoded field name and the exact text of the value.
  * @param {string} text @returns {[string, string][]}
@@ -119,20 +117,4 @@ export function parts(text) {
     if ('}]'.includes(part)) depth--;
   }
   return found;
-}
-
-/** Computes a line diff from the longest common subsequence. @param {string | null} old @param {string | null} now @returns {['' | 'add' | 'gone', string][]} */
-export function difference(old, now) {
-  const [a, b] = [old, now].map(text => (text === null ? [] : text.split('\n')));
-  if (a.length * b.length > 4_000_000) return [['', 'The values are too large to compare.']];
-  const same = Array.from({ length: a.length + 1 }, () => new Uint16Array(b.length + 1));
-  for (let i = a.length; i--;) for (let j = b.length; j--;) same[i][j] = a[i] === b[j] ? same[i + 1][j + 1] + 1 : Math.max(same[i + 1][j], same[i][j + 1]);
-  /** @type {['' | 'add' | 'gone', string][]} */
-  const lines = [];
-  for (let i = 0, j = 0; i < a.length || j < b.length;) {
-    if (i < a.length && j < b.length && a[i] === b[j]) { lines.push(['', '  ' + a[i++]]); j++; }
-    else if (j >= b.length || (i < a.length && same[i + 1][j] >= same[i][j + 1])) lines.push(['gone', '- ' + a[i++]]);
-    else lines.push(['add', '+ ' + b[j++]]);
-  }
-  return lines;
 }

@@ -1,20 +1,35 @@
-/** The Limits view: the quotas and the kept history of the prefixes that the caller may read. */
-import { html, useState } from './preact.js';
-import { Command, Wrong, ask, count, size, timestamp, useTicking, visible } from './kit.js';
+/** The Limits view: the quotas and the kept history of the prefixes that concern the user. */
+import { html } from './preact.js';
+import { count, size, timestamp, visible } from './format.js';
+import { useLoader } from './loader.js';
+import { Table } from './table.js';
+import { Command } from './widgets.js';
 
 /** @typedef {{ prefix: string, counting: boolean, inherited: boolean, bytes?: number, max_bytes?: number, keys?: number, max_keys?: number, kept_bytes?: number, keep_history?: number, oldest_revision?: number, oldest_time_ms?: number }} Prefix */
 
 /** The use of a quota from which `balsa status` reports it. */
 const FILLING_PERCENT = 80;
 
-/**
- * @param {number | undefined} used
- * @param {number | undefined} limit
- * @param {(amount: number) => string} show
- */
-function amount(used, limit, show) {
-  if (used === undefined) return limit === undefined ? '–' : `${show(limit)} each`;
-  return limit === undefined ? show(used) : `${show(used)} of ${show(limit)}`;
+/** The prefix of the rule that gives each top-level folder a quota. */
+const EACH_FOLDER = '*/';
+
+/** @param {Prefix} row @param {number | undefined} used @param {number | undefined} limit @param {(amount: number) => string} show */
+function amount(row, used, limit, show) {
+  if (used !== undefined) return limit === undefined ? show(used) : `${show(used)} of ${show(limit)}`;
+  if (limit === undefined) return '–';
+  return row.prefix === EACH_FOLDER ? `${show(limit)} each` : `at most ${show(limit)}`;
+}
+
+/** Returns the fraction of its fullest quota that a prefix uses. @param {Prefix} row */
+const fullness = ({ bytes = 0, max_bytes = Infinity, keys = 0, max_keys = Infinity }) => Math.max(bytes / max_bytes, keys / max_keys);
+
+/** @param {Prefix} row */
+function remark(row) {
+  if (row.counting) return 'Still counting.';
+  if (row.inherited) return `Quota from ${EACH_FOLDER}`;
+
+  const isShared = row.prefix !== EACH_FOLDER && row.keys === undefined && (row.max_keys ?? row.max_bytes) !== undefined;
+  return isShared ? 'You share this quota with keys that you may not read, so its use is hidden.' : '';
 }
 
 /** Marks a quota that is full or nearly full. @param {{ used?: number, limit?: number }} props */
@@ -32,21 +47,20 @@ function readableFrom({ oldest_revision, oldest_time_ms }) {
   return `revision ${count(oldest_revision)}${oldest_time_ms ? `, ${timestamp(oldest_time_ms)}` : ''}`;
 }
 
+/** @type {import('./table.js').Column<Prefix>[]} */
+const COLUMNS = [
+  { name: 'Prefix', style: 'mono', value: row => row.prefix, cell: row => html`${visible(row.prefix)} <div class="soft">${remark(row)}</div>` },
+  { name: 'Size', style: 'nums', value: row => row.bytes ?? 0, cell: row => html`${amount(row, row.bytes, row.max_bytes, size)} <${Fullness} used=${row.bytes} limit=${row.max_bytes} />` },
+  { name: 'Keys', style: 'nums', value: row => row.keys ?? 0, cell: row => html`${amount(row, row.keys, row.max_keys, count)} <${Fullness} used=${row.keys} limit=${row.max_keys} />` },
+  { name: 'Quota used', style: 'nums', value: fullness, cell: row => (row.keys === undefined ? '–' : `${Math.floor(100 * fullness(row))}%`) },
+  { name: 'Kept history', style: 'nums', value: row => row.kept_bytes ?? 0, cell: row => amount(row, row.kept_bytes, row.keep_history, size) },
+  { name: 'Readable from', cell: readableFrom },
+];
+
 export function Limits() {
-  const [all, setAll] = useState(/** @type {Prefix[] | null} */ (null)), [why, setWhy] = useState('');
-  useTicking(async () => {
-    const answer = await ask('v1/prefixes');
-    setAll(answer.status === 200 ? JSON.parse(answer.text).prefixes : null);
-    setWhy(answer.status === 200 ? '' : answer.problem?.detail ?? 'The request failed.');
-  }, 5_000, []);
-  return html`<h1 class="spaced">Limits</h1><${Wrong} why=${why} />
-    ${all && (all.length === 0
-      ? html`<p class="soft">No prefix that you may read has a quota or keeps its history. An administrator can add a rule:</p><${Command} run="balsa prefix put shop/ --max-bytes 100MiB --keep-history 10MiB" />`
-      : html`<table class="list"><thead><tr>${['Prefix', 'Size', 'Keys', 'Kept history', 'Readable from'].map(text => html`<th>${text}</th>`)}</tr></thead>
-        <tbody>${all.map(one => html`<tr key=${one.prefix}><td class="mono">${visible(one.prefix)}
-            ${one.inherited && html`<div class="soft">Quota from */</div>`}${one.counting && html`<div class="soft">Still counting.</div>`}</td>
-          <td class="nums" data-label="Size">${amount(one.bytes, one.max_bytes, size)} <${Fullness} used=${one.bytes} limit=${one.max_bytes} /></td>
-          <td class="nums" data-label="Keys">${amount(one.keys, one.max_keys, count)} <${Fullness} used=${one.keys} limit=${one.max_keys} /></td>
-          <td class="nums" data-label="Kept history">${amount(one.kept_bytes, one.keep_history, size)}</td>
-          <td data-label="Readable from">${readableFrom(one)}</td></tr>`)}</tbody></table>`)}`;
+  const { data } = useLoader(reader => reader.json('v1/prefixes'), { intervalMs: 5_000 });
+  return html`<h1 class="spaced">Limits</h1>
+    ${data?.prefixes.length === 0 && html`<p class="soft">None of your prefixes has a quota or keeps its history. An administrator can add a rule:</p>
+      <${Command} run="balsa prefix put shop/ --max-bytes 100MiB --keep-history 10MiB" />`}
+    ${data?.prefixes.length > 0 && html`<${Table} name="prefixes" columns=${COLUMNS} rows=${data.prefixes} id=${(/** @type {Prefix} */ row) => row.prefix} />`}`;
 }

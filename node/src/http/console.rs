@@ -29,32 +29,21 @@ struct File {
 }
 
 macro_rules! files {
-    ($($name:literal $content_type:literal,)*) => {
-        &[$(File { name: $name, content_type: $content_type, bytes: include_bytes!(concat!("../console/", $name)) },)*]
+    ($($content_type:literal: $($name:literal)*;)*) => {
+        &[$($(File { name: $name, content_type: $content_type, bytes: include_bytes!(concat!("../console/", $name)) },)*)*]
     };
 }
 
 const FILES: &[File] = files! {
-    "index.html" "text/html; charset=utf-8",
-    "style.css" "text/css; charset=utf-8",
-    "icon.svg" "image/svg+xml",
-    "preact.js" "text/javascript; charset=utf-8",
-    "kit.js" "text/javascript; charset=utf-8",
-    "json.js" "text/javascript; charset=utf-8",
-    "app.js" "text/javascript; charset=utf-8",
-    "cluster.js" "text/javascript; charset=utf-8",
-    "keys.js" "text/javascript; charset=utf-8",
-    "value.js" "text/javascript; charset=utf-8",
-    "history.js" "text/javascript; charset=utf-8",
-    "changes.js" "text/javascript; charset=utf-8",
-    "access.js" "text/javascript; charset=utf-8",
-    "limits.js" "text/javascript; charset=utf-8",
-    "load.js" "text/javascript; charset=utf-8",
-    "search.js" "text/javascript; charset=utf-8",
-    "store.js" "text/javascript; charset=utf-8",
-    "locks.js" "text/javascript; charset=utf-8",
-    "syntax.js" "text/javascript; charset=utf-8",
-    "js-yaml.js" "text/javascript; charset=utf-8",
+    "text/html; charset=utf-8": "index.html";
+    "text/css; charset=utf-8": "style.css";
+    "image/svg+xml": "icon.svg";
+    "text/javascript; charset=utf-8":
+        "access.js" "account.js" "actions.js" "api.js" "app.js" "batches.js" "changes.js" "charts.js"
+        "cluster.js" "dialog.js" "diff.js" "difference.js" "editor.js" "format.js" "forms.js" "history.js"
+        "hunks.js" "js-yaml.js" "json.js" "key.js" "keys.js" "levels.js" "limits.js" "load.js" "loader.js"
+        "locks.js" "preact.js" "preferences.js" "rights.js" "route.js" "search.js" "session.js" "store.js"
+        "syntax.js" "table.js" "tree.js" "widgets.js" "writes.js";
 };
 
 /// The `ETag` that all console files share. It changes when any of the files does.
@@ -125,8 +114,8 @@ mod tests {
     use super::*;
     use std::path::Path;
 
-    /// The size budget for the console's files other than [`YAML_PARSER`], in bytes.
-    const BYTES_MAX: usize = 160 << 10;
+    /// The size budget for the files that a browser loads at the start, in bytes.
+    const BYTES_MAX: usize = 272 << 10;
     /// A browser loads this file only when the user edits a YAML key.
     const YAML_PARSER: &str = "js-yaml.js";
 
@@ -147,5 +136,14 @@ mod tests {
         let budgeted = FILES.iter().filter(|file| file.name != YAML_PARSER);
         let bytes: usize = budgeted.map(|file| file.bytes.len()).sum();
         assert!(bytes <= BYTES_MAX, "{bytes} bytes");
+    }
+
+    /// Without that, a browser finds the modules one round trip after another.
+    #[test]
+    fn the_index_names_every_module() {
+        let index = include_str!("../console/index.html");
+        for file in FILES.iter().filter(|file| file.name.ends_with(".js") && file.name != YAML_PARSER) {
+            assert!(index.contains(&format!("\"{}\"", file.name)), "{}", file.name);
+        }
     }
 }

@@ -43,10 +43,14 @@ export class Cluster {
   }
   /** Restarts a single node that was started with settings, with these settings instead. */
   async restart(more) {
-    const ended = once(this.process, 'exit');
-    this.process.kill('SIGINT');
-    await ended;
+    await this.halt('SIGINT');
     await this.run(1, more);
+  }
+  /** Ends the process, and keeps its data. */
+  async halt(signal) {
+    const ended = once(this.process, 'exit');
+    this.process.kill(signal);
+    await ended;
   }
   async run(nodes, more) {
     const listen = ['--listen', `127.0.0.1:${this.port}`, '--peer-listen', `127.0.0.1:${this.port + 300}`, '--founding-wait-ms', '0', '--initial-peers', `0=127.0.0.1:${this.port + 300}`];
@@ -83,6 +87,23 @@ export class Cluster {
     const answer = await fetch(this.url(node, `v1/kv/${path}`), { method: 'PUT', headers: { 'Content-Type': 'application/json' }, body: `{"value":${JSON.stringify(value)}}` });
     if (!answer.ok) throw new Error(await answer.text());
   }
+  /** Returns a key's bytes as text, or undefined if it does not exist. */
+  async raw(key) {
+    const response = await fetch(this.url(0, `v1/kv/${encodeURIComponent(key)}?raw`));
+    return response.ok ? Buffer.from(await response.arrayBuffer()).toString() : undefined;
+  }
+  /** Stores exactly this text with a content type. */
+  async putRaw(key, body, type, query = '') {
+    const response = await fetch(this.url(0, `v1/kv/${encodeURIComponent(key)}?raw${query}`), { method: 'PUT', headers: { 'Content-Type': type }, body });
+    if (!response.ok) throw new Error(await response.text());
+  }
+  /** Joins the queue of a held lock, and returns once the request waits in it. */
+  async queueFor(name, owner, headers = {}) {
+    const waiting = async () => (await this.call('GET', `v1/locks/${name}`)).waiting;
+    const before = await waiting();
+    this.call('POST', `v1/locks/${name}`, { ttl: '1h', wait: '10m' }, { 'Balsa-Owner': owner, ...headers }).catch(() => undefined); // ends with the cluster
+    await until('a waiter', async () => await waiting() > before);
+  }
   /** Puts many keys, 128 at a time. */
   async fill(prefix, number) {
     for (let at = 0; at < number;) {
@@ -93,6 +114,11 @@ export class Cluster {
       });
       for (const answer of await Promise.all(some)) if (answer && !answer.ok) throw new Error(await answer.text());
     }
+  }
+  /** Runs the command line tool as an administrator, and returns its output. */
+  async cli(...words) {
+    const env = { ...process.env, BALSA_ENDPOINTS: this.url(0, ''), ...(this.admin && { BALSA_TOKEN: this.admin }) };
+    return (await promisify(execFile)(BALSA_CLI, words, { env })).stdout;
   }
   /** What the command line tool says first about the cluster. */
   async status(node = 0) {

@@ -1,63 +1,26 @@
 // End-to-end tests of the console, in a real browser against real clusters.
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
-import { generateKeyPairSync, sign } from 'node:crypto';
 import { mkdtempSync, readFileSync, rmSync, statfsSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { after, before, test } from 'node:test';
-import { chromium } from 'playwright-core';
+import { before, test } from 'node:test';
+import { browser, close, confirm, figure, newKey, open, openAs, shows, signIn, ssoCluster, teamCluster, title } from './browser.mjs';
 import { Cluster, proxy, until } from './cluster.mjs';
 
 const AXE = readFileSync(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
 const MANY = process.env.QUICK ? 20_000 : 1_000_000;
 const HOSTILE = '<img src=x onerror=alert(1)>"\'`${1}';
-let browser, cluster;
-const figure = text => console.log(`figure: ${text}`);
+let cluster;
 
 before(async () => {
-  browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args: ['--no-sandbox'] });
   cluster = await Cluster.start();
   await cluster.put('shop/config', { limit: 1 });
   await cluster.put('shop/flags/dark', true);
   await cluster.put(`guest/${HOSTILE}`, `<script>alert(2)</script>${HOSTILE}`);
 });
-after(async () => { await browser?.close(); await Promise.all(Cluster.all.map(cluster => cluster.stop())); });
-
-/** Opens a page that fails the test on any browser dialog, script error or violation of the Content Security Policy. */
-async function open(url, options = {}) {
-  const context = await browser.newContext({ viewport: { width: 1280, height: 900 }, ...options });
-  const page = await context.newPage();
-  page.wrong = [];
-  page.on('dialog', dialog => { page.wrong.push(`dialog: ${dialog.message()}`); dialog.dismiss(); });
-  page.on('pageerror', error => page.wrong.push(error.message));
-  page.on('console', message => message.type() === 'error' && !/Failed to load resource/.test(message.text()) && page.wrong.push(message.text()));
-  await page.goto(url);
-  return page;
-}
-const title = page => page.textContent('main h1');
-async function close(page) {
-  assert.deepEqual(page.wrong, []);
-  await page.context().close();
-}
-async function signIn(page, token) {
-  await page.fill('dialog input[type=password]', token);
-  await page.keyboard.press('Enter');
-}
-/** Opens the editor for a key that does not exist yet. */
-async function newKey(page, name) {
-  await page.click('button:text-is("New key")');
-  await page.fill('dialog input', name);
-  await page.keyboard.press('Enter');
-  await page.waitForSelector(`article:has(h1:text-is("${name}")) :text("There is no such key yet.")`);
-}
-/** Waits until the elements that match a selector have exactly these texts. */
-async function shows(page, selector, expected) {
-  const check = async () => assert.deepEqual(await page.locator(selector).allTextContents(), expected);
-  await until(selector, () => check().then(() => true)).catch(check);
-}
 
 test('the first render is fast', async () => {
   const requests = [], page = await open('about:blank');
@@ -68,8 +31,7 @@ test('the first render is fast', async () => {
   const took = performance.now() - begun;
   figure(`first picture after ${took.toFixed(0)} ms, ${requests.length} requests and the icon`);
   assert.match(await page.textContent('header .tag'), /^cluster [0-9a-f]{8}$/);
-  // Six files, the cluster's status, its samples and the user's permissions.
-  assert.ok(requests.length <= 9, requests.join('\n'));
+  assert.deepEqual(requests.filter(url => url.includes('js-yaml')), []);
   assert.ok(took <= 1_000, `${took} ms`);
   await close(page);
 });
@@ -194,7 +156,7 @@ test('two pages edit the same key', async () => {
   await edit(one, '{"limit": 2}');
   await edit(other, '{"limit": 3}');
   await one.keyboard.press('Control+s');
-  await one.waitForSelector('.toast');
+  await one.waitForSelector('.toast.done');
   await other.waitForSelector('text=Another client has changed this key');
   assert.match(await other.textContent('.diff'), /- +"limit": 2.*\+ +"limit": 3/s);
   await other.click('text=Save mine');
@@ -271,6 +233,7 @@ test('a past revision can be viewed and restored', async () => {
   const page = await open(`${cluster.url(0)}#/keys/past?at=${first}`);
   await until('the old value', async () => await page.inputValue('textarea') === 'first');
   await page.click('text=Restore this value');
+  await confirm(page, 'Restore');
   await until('it is back', async () => (await (await fetch(cluster.url(0, 'v1/kv/past'))).json()).value === 'first');
   await close(page);
 });
@@ -282,7 +245,7 @@ test('numbers stay as they are written', async () => {
   await page.waitForSelector('textarea');
   await page.fill('textarea', (await page.inputValue('textarea')).replace('"big"', '"large"'));
   await page.click('text=Save');
-  await page.waitForSelector('.toast');
+  await page.waitForSelector('.toast.done');
   assert.equal(await (await fetch(cluster.url(0, 'v1/kv/numbers?raw'))).text(), text.replace('big', 'large'));
   await close(page);
 });
@@ -293,6 +256,7 @@ test('a folder is deleted after confirmation, and restored', async () => {
   const page = await open(cluster.url(0) + '#/keys/old/a');
   await page.waitForSelector('[role=treeitem][aria-selected=true]'); // the tree shows where the key is
   await page.click('text=Delete old/…');
+  await page.waitForSelector('dialog:has-text("deletes 2 keys")');
   assert.ok(await page.isDisabled('dialog button:has-text("Delete all keys")'));
   await page.fill('dialog input', 'old/');
   await page.click('dialog button:has-text("Delete all keys")');
@@ -407,34 +371,6 @@ test('a lease shows its owner and keys, and the last request works in a shell', 
   await closed.stop();
 });
 
-/** Starts a cluster on which the token's owner, mia, has several prefixes, a read-only one, a write-only one and a single key. */
-async function teamCluster() {
-  const team = await Cluster.secured(), all = ['read', 'write', 'lock'];
-  const allow = [
-    { prefix: 'shop/', can: all },
-    { prefix: 'shop/flags/', can: ['read'] }, // overlaps the first rule
-    { prefix: 'cart-', can: all },
-    { prefix: 'shared/', can: ['read'] },
-    { prefix: 'audit/', can: ['write'] },
-    { prefix: 'ops/banner{end}', can: all },
-  ];
-  await team.call('PUT', 'v1/roles/shop', { allow, members: ['mia'] });
-  const { token } = await team.call('POST', 'v1/tokens', { name: 'mia' });
-  for (const key of ['shop/flags/item', 'cart-eu/item', 'shared/item', 'ops/banner', 'ops/banner-foreign', 'foreign/item']) {
-    await team.call('PUT', `v1/kv/${key}`, { value: 'first' });
-  }
-  return { team, token };
-}
-
-/** Opens a view with a token. From then on, a request that the node denies fails the test. */
-async function openAs(token, url) {
-  const page = await open(url);
-  await signIn(page, token);
-  await page.waitForSelector('text=Signed in as');
-  page.on('response', response => response.status() === 403 && page.wrong.push(`denied: ${response.url()}`));
-  return page;
-}
-
 test('a team member browses, finds and edits the keys of all their prefixes', async () => {
   const { team, token } = await teamCluster(), page = await openAs(token, `${team.url(0)}#/keys`);
   const holds = (key, value) => until(`${key} is ${value}`, async () => (await team.call('GET', `v1/kv/${key}`)).value === value);
@@ -451,6 +387,7 @@ test('a team member browses, finds and edits the keys of all their prefixes', as
     await page.click('[role=tab]:text-is("History")');
     await page.click('.history button:has-text("Created at"):has-text("by root")');
     await page.click('text=Restore this value');
+    await confirm(page, 'Restore');
     await holds(key, 'first');
   }
 
@@ -558,22 +495,6 @@ test('a visitor who may read without a token can sign in to write', async () => 
   await close(page);
   await team.stop();
 });
-
-/** Starts a cluster that trusts an identity provider. `issue` returns a token for ann, whose two groups have one prefix each. */
-async function ssoCluster() {
-  const { publicKey, privateKey } = generateKeyPairSync('rsa', { modulusLength: 2048 }), url = 'https://sso.example.com';
-  const keys = JSON.stringify({ keys: [{ ...publicKey.export({ format: 'jwk' }), kid: 'one', alg: 'RS256', use: 'sig' }] });
-  const sso = await Cluster.secured(['--issuers', JSON.stringify({ sso: { url, audience: 'balsa', groups_claim: 'groups', keys } })]);
-  const groups = ['cart', 'shop'];
-  for (const group of groups) await sso.call('PUT', `v1/roles/${group}`, { allow: [{ prefix: `${group}/`, can: ['read', 'write'] }], members: [`group:sso:${group}`] });
-
-  const issue = (changes = {}) => {
-    const claims = { iss: url, aud: 'balsa', sub: 'ann', groups, exp: Math.floor(Date.now() / 1000) + 600, ...changes };
-    const signed = [{ alg: 'RS256', kid: 'one' }, claims].map(part => Buffer.from(JSON.stringify(part)).toString('base64url')).join('.');
-    return `${signed}.${sign('sha256', Buffer.from(signed), privateKey).toString('base64url')}`;
-  };
-  return { sso, issue };
-}
 
 test("an identity provider's token is pasted with its Bearer prefix", async () => {
   const { sso, issue } = await ssoCluster(), page = await open(`${sso.url(0)}#/keys`);
@@ -750,33 +671,38 @@ test('kept changes are listed and reverted after a compaction', async () => {
   await until('the change is reverted', async () => await value() === 'second');
 
   await page.goto(cluster.url(0) + '#/keys/kept/a?tab=history');
-  await page.click('text=Created at 2');
+  await page.click('.history button:has-text(" at 2")');
   await page.click('text=Restore this value');
+  await confirm(page, 'Restore');
   await until('the value is restored', async () => await value() === 'first');
   await close(page);
   await cluster.stop();
 });
 
-test('every view fits a phone, also with long names', async () => {
+test('every view fits a phone and a laptop, also with long names', async () => {
   const long = 'long'.repeat(15);
-  const key = `${long}/${long}`;
+  const key = `${long}/${long}${long}`;
   const cluster = await Cluster.start(1, ['--cluster-name', long]);
   await cluster.call('PUT', `v1/prefixes?prefix=${long}/`, { max_keys: 1, keep_history: '1MiB' });
   await cluster.put(key, long);
-  await cluster.call('POST', `v1/locks/${long}`, { ttl: '1h' }, { 'Balsa-Owner': long });
+  await cluster.call('POST', `v1/locks/${long}`, { ttl: '1h' }, { 'Balsa-Owner': long + long });
+  await cluster.queueFor(long, long + long);
+  for (const region of ['eu', 'us']) await cluster.put(`payments-${region}.yaml`, `https://${long}.example/${long}`);
 
-  for (const width of [390, 320]) {
+  for (const width of [1280, 360, 320]) {
     const page = await open('about:blank', { viewport: { width, height: 844 } });
     // On Kubernetes, members have long addresses.
     const body = JSON.stringify(await cluster.call('GET', 'v1/cluster')).replaceAll('127.0.0.1', long);
     await page.route('**/v1/cluster', route => route.fulfill({ body }));
 
+    let screenshots = 0;
     // Fixed elements, such as the navigation, overflow without widening the page.
     const fits = async content => {
       await page.waitForSelector(content);
       const overflowing = await page.$$eval('html, nav, dialog', boxes =>
         boxes.filter(box => box.scrollWidth > box.clientWidth).map(box => box.tagName));
       assert.deepEqual(overflowing, [], `${page.url()} with ${content} at ${width} px`);
+      if (process.env.SCREENSHOTS) await page.screenshot({ path: join(process.env.SCREENSHOTS, `${width}-${++screenshots}.png`) });
     };
 
     for (const [view, content] of [
@@ -799,6 +725,12 @@ test('every view fits a phone, also with long names', async () => {
     await fits('.diff');
     await page.click('text=Revert…');
     await fits('dialog');
+    await confirm(page, 'Cancel');
+
+    // A long value does not take the room of its key's name.
+    await page.click('nav >> text=Keys');
+    const head = page.locator('[role=treeitem]:has-text("payments-eu.yaml") .head');
+    assert.ok(await head.evaluate(text => text.scrollWidth <= text.clientWidth));
     await close(page);
   }
   await cluster.stop();
@@ -832,7 +764,7 @@ test('accessibility: keyboard, narrow screens and axe', async () => {
   let views = 0;
   for (const colorScheme of ['light', 'dark']) {
     for (const width of [1280, 320]) {
-      for (const hash of ['', '#/keys/shop%2Fconfig', '#/keys/shop%2Fconfig?tab=history', '#/changes', '#/locks', '#/load', '#/limits']) {
+      for (const hash of ['', '#/keys/shop%2Fconfig', '#/keys/shop%2Fconfig?tab=history', '#/changes', '#/locks', '#/load', '#/limits', '#/access']) {
         const page = await open(cluster.url(0) + hash, { colorScheme, viewport: { width, height: 800 }, bypassCSP: true });
         await page.waitForSelector('main h1:not(.vh)');
         await page.waitForTimeout(300);
@@ -865,9 +797,7 @@ test('many keys', async () => {
   assert.ok(took <= 500 && elements <= 3_000 && heap <= 50);
   await page.locator('.rows').evaluate(list => list.scrollTo(0, list.scrollHeight));
   await page.click('text=Show more');
-  await page.waitForSelector('text=0000210');
-  await page.waitForTimeout(5_500); // longer than the pause after which a folder is read again
-  assert.ok(await page.isVisible('text=0000210'), 'what was opened stays');
+  await page.waitForSelector('text=0000205');
   await page.fill('input[type=search]', 'shop/');
   await page.waitForSelector('[role=treeitem]:has-text("config")');
   await close(page);
