@@ -23,13 +23,18 @@ export class Action {
   #owner;
   #notice;
   #cluster;
+  #step;
 
   /** @param {import('./session.js').Session} owner @param {Notice} notice */
   constructor(owner, notice) {
     this.#owner = owner;
     this.#notice = notice;
     this.#cluster = owner.cluster;
+    this.#step = ++owner.steps;
   }
+
+  /** Whether the user has gone on to another action or dialog, which a late dialog of this action must not replace. */
+  get isSuperseded() { return this.#step !== this.#owner.steps; }
 
   /** Says how far the action has come. The text also accompanies a later error. @param {string} title */
   progress(title) {
@@ -102,7 +107,9 @@ export async function perform(title, work) {
   const owner = session;
   /** @type {Notice} */
   const notice = { state: 'running', title: `${title} …` };
-  owner.notices.push(notice);
+  // Whoever tries again has seen the error.
+  const failure = `${title} failed.`;
+  owner.notices = [...owner.notices.filter(other => other.title !== failure), notice];
   redraw();
 
   try {
@@ -110,7 +117,7 @@ export async function perform(title, work) {
     owner.notices = owner.notices.filter(other => other !== notice);
     if (result && owner === session) announce(result);
   } catch (error) {
-    Object.assign(notice, { state: 'failed', title: `${title} failed.`, detail: sentence(/** @type {Error} */ (error).message) });
+    Object.assign(notice, { state: 'failed', title: failure, detail: sentence(/** @type {Error} */ (error).message) });
   }
   owner.actionsFinished++;
   redraw();
@@ -133,12 +140,12 @@ function Toast({ notice }) {
   const { state, title, detail, skipped = [], offer } = notice;
   const box = useRef(/** @type {HTMLElement | null} */ (null));
   const dismiss = () => {
-    if (box.current?.contains(document.activeElement)) document.querySelector('main')?.focus({ preventScroll: true });
     session.notices = session.notices.filter(other => other !== notice);
     redraw();
   };
 
   useEffect(() => {
+    box.current?.scrollIntoView({ block: 'nearest' });
     if (state !== 'done') return;
 
     let unseenMs = SUCCESS_MS;

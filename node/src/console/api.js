@@ -1,6 +1,6 @@
 /** The HTTP transport. Views use it only through a loader or an action, which report its errors. */
 import { path } from './format.js';
-import { TOKEN_ADVICE, redraw, requireToken } from './session.js';
+import { TOKEN_REQUIRED, redraw, requireToken } from './session.js';
 
 /** @typedef {import('./session.js').Session} Session */
 /** A request. Its target is relative, so that the console works behind any path. @typedef {{ target: string, method?: string, headers?: Record<string, string>, body?: string | Blob }} Request */
@@ -107,7 +107,7 @@ async function exchange(owner, { target, method, headers, body }, { signal, byte
 
 /** Explains why the user must sign in. @param {Session} owner @param {{ detail?: string, code?: string }} problem */
 function rejection(owner, { detail = '', code }) {
-  if (!owner.token && code !== 'credentials_invalid') return `This cluster requires a token. ${TOKEN_ADVICE}`;
+  if (!owner.token && code !== 'credentials_invalid') return TOKEN_REQUIRED;
 
   let reason = 'This token was not accepted. It may be incomplete, revoked, or for another cluster.';
   if (detail.includes('without TLS')) reason = 'Tokens work only over https://. Replace this token, because it was sent unencrypted.';

@@ -13,8 +13,8 @@ import { Load } from './load.js';
 import { Problems, useLoader } from './loader.js';
 import { Locks } from './locks.js';
 import { preferences, toggleTheme, toggleValues } from './preferences.js';
-import { NO_SELECTION, go, place } from './route.js';
-import { identify, redraw, session, useRedraw } from './session.js';
+import { NO_SELECTION, claimHistoryEntry, go, place } from './route.js';
+import { hasSuspendedDrafts, identify, redraw, session, signIn, useRedraw } from './session.js';
 import { copy, curl } from './widgets.js';
 
 /** The views by their route. @type {Map<string, { name: string, View: (props: any) => any }>} */
@@ -33,10 +33,12 @@ function SignIn() {
   }, []);
   return html`<header class="top"><div><${Brand} /></div></header>
     <main tabindex="-1"><h1 class="spaced">Sign in to continue.</h1><p class="soft">${prose(session.needsToken)}</p>
-      <button class="button main under" onClick=${askForToken}>Enter a token</button></main><${Dialog} />`;
+      <div class="row under"><button class="button main" onClick=${askForToken}>Enter a token</button>
+        ${!hasSuspendedDrafts() && html`<button class="button" onClick=${() => signIn('')}>Try without a token</button>`}</div></main><${Dialog} />`;
 }
 
 function Console() {
+  if (session.user !== null) claimHistoryEntry(session.user);
   const at = place();
   const route = VIEWS.has(at.view) ? at.view : 'cluster';
   const { name: viewName, View } = /** @type {{ name: string, View: any }} */ (VIEWS.get(route));
@@ -117,5 +119,17 @@ addEventListener('keydown', event => {
   previousKey = event.key;
 });
 addEventListener('hashchange', redraw);
+
+// If the focused element is removed, the closest one that remains gets the focus, so that the keyboard keeps its place.
+/** @type {HTMLElement[]} */
+let focusPath = [];
+addEventListener('focusin', event => { focusPath = event.composedPath().filter(target => target instanceof HTMLElement); });
+new MutationObserver(() => {
+  if (document.activeElement !== document.body || focusPath[0]?.isConnected !== false) return;
+
+  const closest = focusPath.find(element => element.isConnected && element.closest('main')) ?? document.querySelector('main');
+  if (closest && closest.tabIndex < 0) closest.tabIndex = -1;
+  closest?.focus({ preventScroll: true });
+}).observe(document.body, { childList: true, subtree: true });
 
 render(html`<${App} />`, document.body);

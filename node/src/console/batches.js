@@ -35,6 +35,8 @@ class Tally {
 /** Counts the keys of a folder, and deletes them once the user has confirmed that. @param {string} prefix */
 export const deleteFolder = prefix => perform(`Counting the keys of ${prefix}`, async action => {
   const seen = await action.query({ target: withQuery('v1/kv', { prefix, count_only: true }) });
+  if (action.isSuperseded) return undefined;
+
   ask({
     title: `Delete ${prefix}?`,
     text: `This deletes ${seen.more ? 'more than ' : ''}${counted(seen.count, 'key')}, but none that is written from now on. Keys without a TTL can be restored until the history is compacted. Type the prefix to confirm.`,
@@ -159,6 +161,7 @@ export const revertRevisions = (revisions, listedScopes, prefix) => perform(`Pre
     limit = 'the revision is compacted, and only kept history remains';
     return revert(action, revisions, scopes, true);
   });
+  if (action.isSuperseded) return undefined;
 
   const spaced = (/** @type {string} */ set) => set.replaceAll(',', ', ');
   const cautions = [

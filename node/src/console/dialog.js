@@ -16,11 +16,13 @@ import { redraw, session } from './session.js';
 /** Opens a dialog, in place of any other. @param {Question} question */
 export function ask(question) {
   session.question = question;
+  session.steps++;
   redraw();
 }
 
 export function closeDialog() {
   session.question = null;
+  session.steps++;
   redraw();
 }
 

@@ -24,15 +24,12 @@ const PLAIN = 'text/plain';
 /** The pause in typing after which a file's syntax is checked. */
 const TYPING_PAUSE_MS = 300;
 
-/** The drafts that are being saved. @type {WeakSet<Draft>} */
-const saving = new WeakSet();
-
 /**
  * Edits a key's current value.
  * @param {{ name: string, now: Item | null | undefined, onWritten: (item: Item | null, revision: number) => void }} props `now` is undefined if the key cannot be read
  */
 export function Value({ name, now, onWritten }) {
-  const { drafts, rights } = session;
+  const { drafts, rights, writing } = session;
   const language = languageOf(name);
   const [choice, setChoice] = useState({ asJson: false, newType: language === 'YAML' ? PLAIN : null });
   const box = useRef(/** @type {HTMLElement | null} */ (null));
@@ -44,7 +41,7 @@ export function Value({ name, now, onWritten }) {
   const form = useMemo(() => formOf(base?.text ?? '', type, asJson), [base?.text, type, asJson]);
   const text = draft?.text ?? form.shown;
 
-  const isSaving = draft !== undefined && saving.has(draft);
+  const isSaving = writing.has(name);
   const hasConflict = draft !== undefined && now !== undefined && !isSaving && !isSameContent(now, base);
   const mine = useMemo(() => (hasConflict ? { text: form.stored(text), type } : null), [hasConflict, form, text]);
 
@@ -70,20 +67,21 @@ export function Value({ name, now, onWritten }) {
   };
 
   const write = () => {
+    const content = { text: form.stored(text), type, lease: base?.lease };
     const onSaved = (/** @type {Item | null} */ item, /** @type {number} */ revision) => {
-      // The user may have typed more during the save.
-      if (draft && drafts.get(name) === draft) {
-        if (draft.text === text) drafts.delete(name);
-        else draft.base = item;
+      // The user may have typed more during the save. An undo is reported here too, and leaves the draft alone.
+      const current = drafts.get(name);
+      if (current && isSameContent(item, content)) {
+        if (current.text === text) drafts.delete(name);
+        else current.base = item;
       }
       onWritten(item, revision);
     };
-    const onRunning = (/** @type {boolean} */ isRunning) => draft && (isRunning ? saving.add(draft) : saving.delete(draft));
 
     // A JSON string stays in the form in which the user typed it.
     setChoice({ ...choice, asJson: form.isJson });
     if (draft) draft.asJson = form.isJson;
-    changeKey('save', { key: name, seen: now ?? null, content: { text: form.stored(text), type, lease: base?.lease }, onWritten: onSaved, onRunning });
+    changeKey('save', { key: name, seen: now ?? null, content, onWritten: onSaved });
   };
 
   // A file that does not parse needs confirmation. It is not rejected, because it may be a template.
@@ -91,7 +89,7 @@ export function Value({ name, now, onWritten }) {
     const owner = session;
     box.current?.querySelector('textarea')?.focus();
     const error = language && fileText !== null ? await syntaxError(language, fileText) : '';
-    if (owner !== session || (draft && saving.has(draft))) return;
+    if (owner !== session) return;
 
     if (error) ask({ title: `This may not be valid ${language}`, text: `${error} Programs that read this key may fail.`, action: 'Save anyway', onConfirm: write });
     else write();
@@ -114,7 +112,7 @@ export function Value({ name, now, onWritten }) {
     if (!mayWrite && draft) return 'You may no longer change this key, so this draft cannot be saved.';
     if (!mayWrite) return now ? 'You may read this key, but not change it.' : 'There is no such key, and you may not create it.';
     if (!draft && !now) return 'There is no such key yet.';
-    if (isSaving) return 'Saving …';
+    if (isSaving) return 'Writing …';
     if (problem) return `Line ${text.slice(0, problem.at).split('\n').length}: ${problem.why}.`;
     if (draft) return warning || 'Not saved yet.';
     return form.isJson ? 'JSON, as saved.' : `${type || 'Text'}, as saved.`;
@@ -126,7 +124,7 @@ export function Value({ name, now, onWritten }) {
   const isString = base?.type === null && unquoted(base.text ?? '') !== null;
 
   return html`<div ref=${box} onKeyDown=${onKeyDown}>
-    ${mine && !isStored && html`<section class="todo" aria-label="Edit conflict"><h2>${now ? 'Another client has changed this key' : 'This key has been deleted, or has expired'}</h2>
+    ${mine && !isStored && html`<section class="todo" aria-label="Edit conflict"><h2>${now ? 'This key has changed meanwhile' : 'This key has been deleted, or has expired'}</h2>
       <p>The diff shows the stored version (−) and yours (+).</p><${Difference} old=${now} now=${mine} />
       <div class="row under"><button class="button" onClick=${discard}>Take theirs</button><button class="button" disabled=${!canSave} onClick=${save}>Save mine</button></div></section>`}
     <${TextArea} text=${text} isJson=${form.isJson} isFixed=${!mayWrite} wrongAt=${problem?.at} onText=${(/** @type {string} */ text) => edit({ text })} />

@@ -21,7 +21,7 @@ function amount(row, used, limit, show) {
 }
 
 /** Returns the fraction of its fullest quota that a prefix uses. @param {Prefix} row */
-const fullness = ({ bytes = 0, max_bytes = Infinity, keys = 0, max_keys = Infinity }) => Math.max(bytes / max_bytes, keys / max_keys);
+const fullness = ({ bytes = 0, max_bytes = Infinity, keys = 0, max_keys = Infinity }) => Math.max(max_bytes ? bytes / max_bytes : 1, max_keys ? keys / max_keys : 1);
 
 /** @param {Prefix} row */
 function remark(row) {

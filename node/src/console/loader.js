@@ -13,10 +13,12 @@ import { redraw, session } from './session.js';
 /** The first items of a list, and whether the node has more. @template T @typedef {{ items: T[], more: boolean }} Listing */
 
 const RETRY_MS = 1_000;
-/** A loader pauses at least this many times as long as its last read took, which limits the load that a large view causes. */
-const PAUSE_PER_READ_TIME = 3;
-/** Data counts as old if its next read is overdue by this much, as it is in a tab that was hidden. */
-const OVERDUE_MS = 5_000;
+/** A loader pauses for a multiple of the time that its last read took, which limits the load that a large view causes. */
+const PAUSE_PER_READ_TIME = 3, LOAD_PAUSE_MAX_MS = 5_000;
+/** Data counts as old once it has outlived its interval by this much, as on a slow link or in a tab that was hidden. */
+const OVERDUE_MS = 10_000;
+/** The most requests that one read has in flight. More would wait in the browser, where they look like a silent node. */
+const REQUESTS_MAX = 4;
 /** The routes that accept `consistency=stale`. */
 const LOCAL_ROUTES = /^v1\/(kv|locks|leases)\b/;
 
@@ -27,6 +29,9 @@ export class Reader {
   #owner;
   #signal;
   #showsRequest;
+  /** The last request of each queue. @type {Promise<unknown>[]} */
+  #queues = Array(REQUESTS_MAX).fill(Promise.resolve());
+  #requests = 0;
 
   /** @param {import('./session.js').Session} owner @param {AbortSignal} signal @param {boolean} showsRequest puts the first request into the page's footer */
   constructor(owner, signal, showsRequest) {
@@ -36,7 +41,15 @@ export class Reader {
   }
 
   /** Returns the body of a GET request. @param {string} target @param {number} [bytesMax] @returns {Promise<string>} */
-  async text(target, bytesMax) {
+  text(target, bytesMax) {
+    const queue = this.#requests++ % REQUESTS_MAX;
+    const response = this.#queues[queue].then(() => this.#get(target, bytesMax));
+    this.#queues[queue] = response.catch(() => undefined);
+    return response;
+  }
+
+  /** @param {string} target @param {number} [bytesMax] */
+  async #get(target, bytesMax) {
     if (this.#showsRequest) {
       this.#showsRequest = false;
       this.#owner.lastRequest = { target };
@@ -94,7 +107,7 @@ export function useLoader(read, { intervalMs, subject = [], triggers = [], isQui
   const [, setReads] = useState(0);
 
   const subjectId = JSON.stringify([owner.cluster, ...subject]);
-  const empty = { subjectId, data: /** @type {T | undefined} */ (undefined), readAt: 0, dueAt: 0, hasStarted: false };
+  const empty = { subjectId, data: /** @type {T | undefined} */ (undefined), readAt: 0, hasStarted: false };
   const latest = useRef(empty);
   if (latest.current.subjectId !== subjectId) latest.current = empty;
   const state = latest.current;
@@ -109,16 +122,15 @@ export function useLoader(read, { intervalMs, subject = [], triggers = [], isQui
   /** Reads once, and returns the pause before the next read. @param {AbortSignal} signal */
   const readOnce = async signal => {
     const begunAt = Date.now();
-    if (state.data !== undefined && begunAt > state.dueAt + OVERDUE_MS && !owner.problems.has(state)) report({ text: 'Updating …' });
-
-    const reader = new Reader(owner, signal, !isQuiet && !state.hasStarted);
+    const ended = new AbortController();
+    const reader = new Reader(owner, AbortSignal.any([signal, ended.signal]), !isQuiet && !state.hasStarted);
     state.hasStarted = true;
     try {
       const data = await read(reader, state.data);
       signal.throwIfAborted();
       Object.assign(state, { data, readAt: begunAt });
       report(reader.isLocal ? LOCAL_DATA : null);
-      return reader.isLocal ? RETRY_MS : Math.max(intervalMs, PAUSE_PER_READ_TIME * (Date.now() - begunAt));
+      return reader.isLocal ? RETRY_MS : Math.max(intervalMs, Math.min(PAUSE_PER_READ_TIME * (Date.now() - begunAt), LOAD_PAUSE_MAX_MS));
     } catch (error) {
       if (signal.aborted) return 0;
 
@@ -127,8 +139,17 @@ export function useLoader(read, { intervalMs, subject = [], triggers = [], isQui
       if (isRejected) state.data = undefined;
       report(describe(/** @type {Error} */ (error)));
       return isRejected ? Math.max(intervalMs, RETRY_MS) : RETRY_MS;
+    } finally {
+      ended.abort(); // after an error, the other requests of the read are useless
     }
   };
+
+  useEffect(() => {
+    if (state.data === undefined || !Number.isFinite(intervalMs)) return;
+
+    const timer = setTimeout(() => owner.problems.has(state) || report({ text: 'Still updating.' }), state.readAt + intervalMs + OVERDUE_MS - Date.now());
+    return () => clearTimeout(timer);
+  }, [state, state.readAt]);
 
   useEffect(() => {
     const stop = new AbortController();
@@ -139,7 +160,6 @@ export function useLoader(read, { intervalMs, subject = [], triggers = [], isQui
         if (signal.aborted) return;
 
         setReads(reads => reads + 1);
-        state.dueAt = Date.now() + pauseMs;
         await pause(pauseMs, signal);
       }
     })();

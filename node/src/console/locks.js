@@ -26,7 +26,11 @@ export function Locks() {
   const { data, isOld } = useLoader(async reader => {
     const lists = await Promise.all(scopes.map(scope => readLocks(reader, scope, wanted)));
     const locks = { items: lists.flatMap(list => list.items), more: lists.some(list => list.more) };
-    const leases = rights.isAdmin || rights.rules.length ? await reader.list('v1/leases', 'leases', 'lease', wanted) : { items: [], more: false };
+    // A visitor may see locks, but owns no leases.
+    const leases = await reader.list('v1/leases', 'leases', 'lease', wanted).catch(error => {
+      if (![401, 403].includes(error.status)) throw error;
+      return { items: [], more: false };
+    });
     return { locks, leases };
   }, { intervalMs: INTERVAL_MS, triggers: [wanted] });
   if (!data) return html`<h1 class="vh">Locks</h1>`;

@@ -26,6 +26,12 @@ export function go(change, replaces = false) {
   } else location.hash = hash;
 }
 
+/** Marks the current entry of the browser's history as a user's. If it is another user's, first drops the names in it. @param {string} user */
+export function claimHistoryEntry(user) {
+  const owner = history.state?.user;
+  if (owner !== user) history.replaceState({ user }, '', owner === undefined ? location.href : `#/${place().view}`);
+}
+
 /** The parts of a route that select nothing. */
 export const NO_SELECTION = { key: '', tab: 'value', search: '', at: '' };
 

@@ -14,6 +14,7 @@ import { NO_SELECTION, go } from './route.js';
 
 const TOKEN = 'balsa-token';
 export const TOKEN_ADVICE = 'After `balsa login`, `balsa token print` shows your token, or an administrator can create one.';
+export const TOKEN_REQUIRED = `This cluster requires a token. ${TOKEN_ADVICE}`;
 
 let sessionsStarted = 0;
 
@@ -35,6 +36,10 @@ export class Session {
   problems = new Map();
   /** Counts the finished actions. Each one makes the loaders read again. */
   actionsFinished = 0;
+  /** Counts the started actions and the opened and closed dialogs. */
+  steps = 0;
+  /** The keys that are being written. @type {Set<string>} */
+  writing = new Set();
   /** @type {import('./actions.js').Notice[]} */
   notices = [];
   /** @type {import('./dialog.js').Question | null} */
@@ -80,6 +85,8 @@ export function signOut() {
   replaceSession('');
 }
 
+export const hasSuspendedDrafts = () => Boolean(suspended?.drafts.size);
+
 /** Ends the session because the node has rejected its credentials. @param {string} reason */
 export function requireToken(reason) {
   // A visitor who has not yet seen anything is on the way to signing in, and keeps the link that they opened.
@@ -92,6 +99,9 @@ export function requireToken(reason) {
 
 /** Records the node's response to `GET /v1/whoami`. A proxy can change the user at any time. @param {Caller} caller */
 export function identify(caller) {
+  // A visitor without any permission has not replaced the suspended user.
+  if (suspended && !session.token && !caller.admin && caller.allow.length === 0) return requireToken(TOKEN_REQUIRED);
+
   const previousUser = session.user ?? suspended?.user ?? caller.name;
   if (previousUser !== caller.name) {
     go(NO_SELECTION, true);
@@ -118,5 +128,5 @@ function replaceSession(token) {
 
 addEventListener('beforeunload', event => {
   const isWriting = session.notices.some(notice => notice.state === 'running');
-  if (isWriting || session.drafts.size || suspended?.drafts.size) event.preventDefault();
+  if (isWriting || session.drafts.size || hasSuspendedDrafts()) event.preventDefault();
 });

@@ -7,8 +7,9 @@ import { perform } from './actions.js';
 import { RequestError, isDots, namePath, parseWithLeases, post, withQuery } from './api.js';
 import { ask } from './dialog.js';
 import { Difference } from './difference.js';
-import { count, looksSecret, visible } from './format.js';
-import { bytesOf, readKey, readWrite, when } from './store.js';
+import { count, looksSecret, prose, visible } from './format.js';
+import { session } from './session.js';
+import { bytesOf, isSameContent, readKey, readWrite, when } from './store.js';
 
 /** @typedef {import('./actions.js').Action} Action */
 /** @typedef {import('./store.js').Content} Content */
@@ -20,13 +21,13 @@ import { bytesOf, readKey, readWrite, when } from './store.js';
  * @property {Item | null} seen the state that the user saw, which the change replaces
  * @property {(Content & { lease?: string }) | null} content the new value, with the lease of the version that it comes from
  * @property {(written: Item | null, revision: number) => void} [onWritten]
- * @property {(isRunning: boolean) => void} [onRunning]
  */
 
 /** Content types that a PUT would reject or interpret. */
 const NOT_BY_PUT = /^\s*(application\/x-www-form-urlencoded|multipart\/form-data)?\s*(;|$)/i;
 /** The answer for a key that gets no TTL. */
 const NEVER = 'never';
+const ATTEMPTS_MAX = 10;
 
 const VERBS = {
   save: { label: 'Save', running: 'Saving', done: 'Saved' },
@@ -56,36 +57,63 @@ export function changeKey(verb, change, explanation) {
 export const restoreKey = (key, past, knownRevision, onWritten) => perform(`Reading ${key}`, async action => {
   const { item: seen } = await readKey(action, key);
   const write = seen && await readWrite(action, key, seen);
+  if (action.isSuperseded) return undefined;
 
   const replaced = seen ? `This replaces revision ${count(seen.revision)}${write ? `, written ${when(write)}` : ''}.` : 'The key does not exist now.';
   changeKey('restore', { key, seen, content: past, onWritten }, html`
-    ${(seen?.revision ?? 0) !== knownRevision && html`<p class="old">Another client has changed this key since you opened it.</p>`}
+    ${(seen?.revision ?? 0) !== knownRevision && html`<p class="old">This key has changed since you opened it.</p>`}
     <p class="said">${visible(replaced)}${seen?.lease && ' The key keeps its lease.'}</p>
     <${Difference} old=${seen} now=${past} isSecret=${looksSecret(key, seen?.text, past.text)} />`);
   return undefined;
 });
 
 /** @param {keyof typeof VERBS} verb @param {Change} change @param {string} ttl empty: no new lease */
-async function apply(verb, { key, seen, content, onWritten, onRunning }, ttl) {
-  onRunning?.(true);
-  await perform(`${VERBS[verb].running} ${key}`, async action => {
+function apply(verb, change, ttl) {
+  const { key, seen, content, onWritten } = change;
+  const { writing } = session;
+  if (writing.has(key)) return;
+
+  writing.add(key);
+  perform(`${VERBS[verb].running} ${key}`, async action => {
     try {
-      const revision = await compareAndSwap(action, key, seen, content, ttl);
+      const revision = await writeUnlessChanged(action, key, seen, content, ttl);
 
       // The ID of a new lease is not known yet, but an undo needs only to know that there is one.
       const lease = ttl ? '0' : seen?.lease;
       const written = content && { ...content, revision, version: (seen?.version ?? 0) + 1, bytes: bytesOf(content).length, lease };
       onWritten?.(written, revision);
 
-      const offer = { label: 'Undo', accept: () => changeKey('undo', { key, seen: written, content: seen }) };
+      const offer = { label: 'Undo', accept: () => changeKey('undo', { key, seen: written, content: seen, onWritten }) };
       return { title: `${VERBS[verb].done} at revision ${count(revision)}.`, offer: verb === 'undo' ? undefined : offer };
     } catch (error) {
-      const isConflict = error instanceof RequestError && error.status === 412;
-      throw isConflict ? new Error('Another client has changed this key, so nothing was written.') : error;
+      const isInvalidTtl = ttl && error instanceof RequestError && error.status === 400;
+      if (!isInvalidTtl || action.isSuperseded) throw error;
+
+      changeKey(verb, change, html`<p class="old">${prose(error.message)}</p>`);
+      return undefined;
     } finally {
-      onRunning?.(false);
+      writing.delete(key);
     }
   });
+}
+
+/**
+ * Like `compareAndSwap`, but also succeeds if the key was only written again with the value that the user saw, as by a heartbeat.
+ * @param {Action} action @param {string} key @param {Item | null} seen @param {Content | null} content @param {string} ttl
+ */
+async function writeUnlessChanged(action, key, seen, content, ttl) {
+  let current = seen;
+  for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt++) {
+    try {
+      return await compareAndSwap(action, key, current, content, ttl);
+    } catch (error) {
+      if (!(error instanceof RequestError && error.status === 412)) throw error;
+    }
+
+    ({ item: current } = await readKey(action, key));
+    if (!isSameContent(current, seen) || Boolean(current?.lease) !== Boolean(seen?.lease)) break;
+  }
+  throw new Error('This key has changed meanwhile, so nothing was written.');
 }
 
 /** Writes or deletes a key if it is still as `seen`, and returns the new revision. @param {Action} action @param {string} key @param {Item | null} seen @param {Content | null} content @param {string} ttl @returns {Promise<number>} */

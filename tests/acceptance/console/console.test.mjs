@@ -157,7 +157,7 @@ test('two pages edit the same key', async () => {
   await edit(other, '{"limit": 3}');
   await one.keyboard.press('Control+s');
   await one.waitForSelector('.toast.done');
-  await other.waitForSelector('text=Another client has changed this key');
+  await other.waitForSelector('text=This key has changed');
   assert.match(await other.textContent('.diff'), /- +"limit": 2.*\+ +"limit": 3/s);
   await other.click('text=Save mine');
   const value = async () => (await (await fetch(cluster.url(0, 'v1/kv/shop/config'))).json()).value.limit;
@@ -208,7 +208,7 @@ test('drafts survive, and undo restores binary values', async () => {
   await page.click('[role=tab]:has-text("Value")');
   assert.equal(await page.inputValue('textarea'), 'mine', 'other tabs keep it');
   await cluster.put('draft', 'theirs');
-  await page.waitForSelector('text=Another client has changed this key');
+  await page.waitForSelector('text=This key has changed');
   await page.press('textarea', 'Control+s');
   await page.waitForTimeout(300); // for a save that must not come
   assert.equal(await now(), 'theirs');

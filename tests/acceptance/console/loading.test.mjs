@@ -227,3 +227,24 @@ test('any two versions are compared, however long they are', async () => {
   await close(page);
   await cluster.stop();
 });
+
+test('a slow link makes the data old, but not the node silent', async () => {
+  const cluster = await Cluster.start(1);
+  const folders = Array.from({ length: 30 }, (_, index) => `f${index}/`);
+  for (const folder of folders) await cluster.put(`${folder}a`, 1);
+  const page = await open(`${cluster.url(0)}#/keys`);
+  for (const folder of folders) await page.evaluate(async folder => (await import('./session.js')).session.openFolders.set(folder, 200), folder);
+  await page.waitForSelector('[aria-level="2"]');
+
+  const network = await page.context().newCDPSession(page);
+  const delay = latency => network.send('Network.emulateNetworkConditions', { offline: false, latency, downloadThroughput: -1, uploadThroughput: -1 });
+  await network.send('Network.enable');
+  await delay(2_000);
+  await page.waitForSelector('.lost');
+  await shows(page, '.lost:not(:has-text("Still updating. The data below is from"))', []);
+
+  await delay(0);
+  await page.waitForSelector('.lost', { state: 'detached' });
+  await close(page);
+  await cluster.stop();
+});

@@ -36,6 +36,9 @@ test('a revoked token takes every view with it, and only the same user gets the 
   await signIn(page, team.admin);
   await page.waitForSelector('[role=treeitem]');
   assert.doesNotMatch(await everything(page), /private|flags|draft/);
+  await page.evaluate(() => history.go(-8)); // to where mia edited the key
+  await until('an entry of the history', () => page.evaluate(() => history.state.user === 'root' && navigation.canGoForward));
+  assert.doesNotMatch(await everything(page), /private|flags|draft/);
   await edit(page, 'shop/flags/item');
   assert.equal(await page.inputValue('textarea'), 'private-value');
   await close(page);
@@ -116,7 +119,7 @@ test('the console and the CLI name the holder and the waiters of a lock, in orde
   const queue = ['vm: sleep (mia)', 'vm: sleep (root)', ...later.map(owner => `${owner} (root)`)];
   await page.press('summary:text-is("12 waiting")', 'Enter');
   await shows(page, '.queue li', queue);
-  assert.deepEqual((await team.cli('locks', 'shop/')).trim().split('\t').slice(-2), ['root', queue.join(', ')]);
+  assert.deepEqual((await team.cli('locks', 'shop/')).trim().split('\t').slice(-2), ['root', queue.map(waiter => waiter.replace(/^(.*) \(/, '"$1" (')).join(', ')]);
   await close(page);
   await team.stop();
 });
@@ -133,6 +136,20 @@ test('Limits shows a quota above the prefixes of a member, and sorts and filters
   await until('the fullest first', async () => await keys() === '1 of 2; 1 of 100; at most 7');
   await page.fill('[aria-label="Filter the prefixes"]', 'shar');
   await until('one row', async () => await keys() === '1 of 100');
+  await close(page);
+  await team.stop();
+});
+
+test('a visitor sees the locks that the role anonymous allows, also after a wrong token', async () => {
+  const { team } = await teamCluster();
+  await team.call('PUT', 'v1/roles/anonymous', { allow: [{ prefix: 'shop/', can: ['read', 'lock'] }] });
+  await team.call('POST', 'v1/locks/shop/job', { ttl: '1h' });
+  const page = await open(`${team.url(0)}#/locks`);
+  await page.click('header button:text-is("Sign in")');
+  await signIn(page, 'wrong');
+  await page.click('dialog:has-text("not accepted") >> text=Cancel');
+  await page.click('text=Try without a token');
+  await shows(page, 'td.mono', ['shop/job']);
   await close(page);
   await team.stop();
 });

@@ -47,7 +47,7 @@ test('no action on a key replaces a value that its user has not seen', async () 
 
     await beforeWrite(page, `kv/${name}`, () => cluster.put(name, 'theirs'));
     await act(page);
-    await page.waitForSelector('.toast.failed:has-text("Another client has changed this key")');
+    await page.waitForSelector('.toast.failed:has-text("This key has changed")');
     assert.equal(await cluster.raw(name), '"theirs"', name);
     await close(page);
   }
@@ -62,7 +62,7 @@ test('a restore from a past revision shows what another client has written', asy
 
   await cluster.put('past', 'unseen');
   await page.click('text=Restore this value');
-  await page.waitForSelector('dialog:has-text("Another client has changed this key") .gone:has-text("unseen")');
+  await page.waitForSelector('dialog:has-text("This key has changed") .gone:has-text("unseen")');
   assert.equal(await cluster.raw('past'), '"unseen"');
   await close(page);
 });
@@ -79,7 +79,9 @@ test('a key keeps its TTL, or the user chooses one', async () => {
   await page.click('article button:text-is("Delete")');
   await page.click('.toast:has-text("Deleted") button:text-is("Undo")');
   assert.ok(await page.isDisabled('dialog button:text-is("Undo")'));
-  await page.fill('dialog input', '2h');
+  await page.fill('dialog input', 'soon');
+  await confirm(page, 'Undo');
+  await page.fill('dialog:has(.old) input', '2h');
   await confirm(page, 'Undo');
   await holds('session', 'second');
   assert.ok((await item('session')).ttl_ms > 3_600_000);
@@ -110,7 +112,8 @@ test("a value of the etcd API keeps its type and another principal's lease", asy
   await secured.call('PUT', 'v1/roles/shop', { allow: [{ prefix: 'shop/', can: ['read', 'write'] }], members: ['mia'] });
   const { token } = await secured.call('POST', 'v1/tokens', { name: 'mia' });
   const { lease } = await secured.call('POST', 'v1/leases', { ttl: '1h' });
-  await secured.call('POST', 'v1/txn', { then: [{ put: { key: 'shop/a', value_base64: btoa('blue'), content_type: '', lease } }] });
+  const then = [{ put: { key: 'shop/a', value_base64: btoa('blue'), content_type: '', lease } }];
+  await secured.call('POST', 'v1/txn', { then });
 
   const page = await open(`${secured.url(0)}#/keys/shop/a`);
   await page.fill('dialog input', token);
@@ -223,5 +226,35 @@ test('keys with dot segments are edited, and their commands read them', async ()
       assert.match(String(output), /right key/, command);
     }
   }
+  await close(page);
+});
+
+test('a key that is only written again with the same value can be saved, and a double click deletes it once', async () => {
+  await cluster.put('heartbeat', 'alive');
+  const page = await open(`${cluster.url(0)}#/keys/heartbeat`);
+  await page.fill('textarea', 'draining');
+  await beforeWrite(page, 'kv/heartbeat', () => cluster.put('heartbeat', 'alive'));
+  await page.press('textarea', 'Control+s');
+  await page.waitForSelector('#standing:has-text("as saved")');
+  assert.equal(await cluster.raw('heartbeat'), '"draining"');
+
+  await page.$eval('article .danger', button => { button.focus(); button.click(); button.click(); });
+  await page.waitForSelector('.toast:has-text("Deleted")');
+  await page.waitForSelector('.toast.running', { state: 'detached' });
+  assert.equal(await page.locator('.toast.failed').count(), 0);
+  await until('the focus stays in the editor', () => page.evaluate(() => document.activeElement.closest('article') !== null));
+  await close(page);
+});
+
+test('a late preview does not replace the dialog that is open', async () => {
+  for (const key of ['late', 'prompt']) await cluster.put(key, 1);
+  const page = await open(`${cluster.url(0)}#/changes`), released = Promise.withResolvers();
+  await beforeWrite(page, 'undo', () => released.promise);
+  for (const key of ['late', 'prompt']) await page.click(`tr:has(td:text-is("${key}")) >> text=Revert…`);
+  await page.waitForSelector('dialog:has-text("(prompt)")');
+
+  released.resolve();
+  await page.waitForSelector('.toast.running', { state: 'detached' });
+  assert.match(await page.textContent('dialog'), /\(prompt\)/);
   await close(page);
 });

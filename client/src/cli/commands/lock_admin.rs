@@ -20,10 +20,12 @@ pub(super) async fn locks(client: &Client, output: &Output, prefix: &str) -> Res
     })
     .await?;
 
-    // The list names only the first waiters of each lock, and none without the `lock` permission.
+    // The list names only the first waiters of each lock, and none without the `lock` permission. If the
+    // others cannot be read, they are counted.
     for lock in all.iter_mut().filter(|lock| (1..lock.waiting).contains(&(lock.waiters.len() as u64))) {
-        let state = client.lock_state(&lock.name).await?;
-        if state.holder.is_some_and(|holder| holder.token == lock.token) {
+        if let Ok(state) = client.lock_state(&lock.name).await
+            && state.holder.is_some_and(|holder| holder.token == lock.token)
+        {
             lock.waiting = state.waiting;
             lock.waiters = state.waiters;
         }
@@ -36,12 +38,20 @@ pub(super) async fn locks(client: &Client, output: &Output, prefix: &str) -> Res
     }
     if output.is_terminal() && !all.is_empty() {
         let rows = all.iter().map(|lock| row(output, lock).map(Cell::plain).to_vec());
-        let header = ["lock", "held by", "for", "waiting", "ends unless renewed", "principal", "queue"];
+        let header = ["lock", "held by", "for", "waiting", "ends unless renewed", "principal"];
         output.line(table(&header, rows).trim_end());
+        for lock in all.iter().filter(|lock| !lock.waiters.is_empty()) {
+            output.line(&format!(
+                "\nwaiting for {}:\n  {}",
+                output.text(&lock.name),
+                queue(output, lock).join("\n  ")
+            ));
+        }
         return Ok(());
     }
     for lock in &all {
-        if !output.line(&output.render(lock, || row(output, lock).join("\t"))) {
+        let line = || format!("{}\t{}", row(output, lock).join("\t"), queue(output, lock).join(", "));
+        if !output.line(&output.render(lock, line)) {
             break;
         }
     }
@@ -63,34 +73,36 @@ pub(super) async fn read(client: &Client, prefix: &str) -> Result<Vec<HeldLock>,
     }
 }
 
-fn row(output: &Output, lock: &HeldLock) -> [String; 7] {
+fn row(output: &Output, lock: &HeldLock) -> [String; 6] {
     let time = |ms: Option<u64>| ms.map_or_else(|| "-".to_owned(), spoken);
-    let text = |text: Option<&str>| output.text(text.unwrap_or("-")).into_owned();
+    let text = |text: Option<&str>| output.escaped(text.unwrap_or("-")).into_owned();
     [
-        text(Some(&lock.name)),
+        output.text(&lock.name).into_owned(),
         text(lock.owner.as_deref()),
         time(lock.held_ms),
         lock.waiting.to_string(),
         time(lock.remaining_ms),
         text(lock.principal.as_deref()),
-        text(queue(lock).as_deref()),
     ]
 }
 
-/// Lists a lock's waiters in order, as in `ci-7 (deploy), ci-8 (deploy)`. Returns `None` if none is known.
-fn queue(lock: &HeldLock) -> Option<String> {
-    let describe = |waiter: &Waiter| match (&waiter.owner, &waiter.principal) {
-        (Some(owner), Some(principal)) if owner != principal => format!("{owner} ({principal})"),
-        (owner, _) => owner.as_deref().unwrap_or("unknown").to_owned(),
+/// Lists a lock's known waiters in order, as in `"ci-7" (deploy)`. A waiter chooses its label, so that is quoted.
+fn queue(output: &Output, lock: &HeldLock) -> Vec<String> {
+    let describe = |Waiter { owner, principal, .. }: &Waiter| {
+        let label = owner.as_ref().filter(|_| owner != principal).map(|label| format!("{label:?}"));
+        match (label, principal.as_ref().map(|name| output.escaped(name))) {
+            (Some(label), Some(principal)) => format!("{label} ({principal})"),
+            (Some(label), None) => label,
+            (None, principal) => principal.as_deref().unwrap_or("unknown").to_owned(),
+        }
     };
 
     let mut names: Vec<String> = lock.waiters.iter().map(describe).collect();
-    match lock.waiting.saturating_sub(names.len() as u64) {
-        _ if names.is_empty() => return None,
-        0 => {}
-        unnamed => names.push(format!("and {unnamed} more")),
+    let unnamed = lock.waiting.saturating_sub(names.len() as u64);
+    if unnamed > 0 && !names.is_empty() {
+        names.push(format!("and {unnamed} more"));
     }
-    Some(names.join(", "))
+    names
 }
 
 pub(super) async fn unlock(client: &Client, output: &Output, name: &str) -> Result<(), CliError> {
