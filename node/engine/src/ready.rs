@@ -81,6 +81,7 @@ impl<T: Tickets> Engine<T> {
 
         // Drop the state that was valid under the previous leader only.
         self.writes.redirect(self.raft.leader());
+        self.reads.redirect(self.raft.leader());
         self.release_held_writes();
         self.drop_archive();
         self.health.leader_changed();

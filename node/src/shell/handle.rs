@@ -49,10 +49,13 @@ impl Handle {
         deadline: Instant,
         progress: &Arc<WriteProgress>,
     ) -> Result<Reply, WriteError> {
-        // A write is safe to propose twice if it has a request ID or only renews leases.
-        let is_renewal =
-            matches!(command.operation, Some(Operation::KeepLease(_) | Operation::KeepLeases(_)));
-        let repeatable = command.request.is_some() || is_renewal;
+        // A write is safe to propose twice if it has a request ID, renews leases, or opens a session. A surplus
+        // session expires unused.
+        let is_harmless_twice = matches!(
+            command.operation,
+            Some(Operation::KeepLease(_) | Operation::KeepLeases(_) | Operation::OpenSession(_))
+        );
+        let repeatable = command.request.is_some() || is_harmless_twice;
         self.propose(command::encode(command), repeatable, deadline, progress).await
     }
 

@@ -164,6 +164,11 @@ impl<T: Tickets> Reads<T> {
         self.retry_batches(|leader, _| leader == peer);
     }
 
+    /// Retries the ReadIndex requests that wait for a former leader, which may never respond.
+    pub(crate) fn redirect(&mut self, leader: Option<NodeId>) {
+        self.retry_batches(|to, _| leader.is_some_and(|leader| to != leader));
+    }
+
     /// Fails the reads that have timed out, and repeats the requests that have had no response for
     /// `retry_ms`.
     pub(super) fn expire(&mut self, now_ms: u64, retry_ms: u64, raft: &Raft, effects: &mut Vec<Effect<T>>) {

@@ -49,6 +49,24 @@ fn read_index_response_releases_only_its_own_batch() {
 }
 
 #[test]
+fn a_read_follows_a_new_leader_at_once() {
+    let mut engine = connected();
+    engine.handle(0, Event::Connected(OTHER));
+    read(&mut engine, 1, 100);
+    finish(&mut engine).0.expect("a request to the first leader");
+
+    let body = balsa_raft::Body::Heartbeat { commit: Index(0), context: 0 };
+    let heartbeat = balsa_raft::Message { from: OTHER, to: config().id, term: TERM.next(), body };
+    engine.handle(0, Event::Message { from: OTHER, message: PeerMessage::Raft(heartbeat) });
+    for effect in engine.finish() {
+        if let Effect::Send { to: OTHER, message: PeerMessage::ReadIndex { id, .. } } = effect {
+            replies(&mut engine, OTHER, id, Some(0));
+        }
+    }
+    assert_eq!(finish(&mut engine).1, [(1, Ok(()))]);
+}
+
+#[test]
 fn pending_reads_are_limited_and_capacity_is_always_returned() {
     let mut engine = connected();
     let bound = config().max_reads as u64;

@@ -16,7 +16,7 @@ use crate::writes::held::Held;
 use crate::writes::queued::{PendingWrite, Queued, forward_reply, unknown_outcome};
 use crate::writes::write_window::{Backlog, FlightId, Window};
 use balsa_raft::{Entry, Index, NodeId, Term};
-use balsa_store::command::{self, Priority};
+use balsa_store::command;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
@@ -228,18 +228,13 @@ impl<T: Tickets> Writes<T> {
         }
     }
 
-    /// Starts a new window after a change of term or leader, and repeats the renewals that a former leader
-    /// has not confirmed.
+    /// Starts a new window after a change of term or leader, and repeats the writes that a former leader has not
+    /// confirmed, if that is safe. That leader may never respond.
     pub(crate) fn redirect(&mut self, leader: Option<NodeId>) {
         self.window = Window::default();
         let Some(leader) = leader else { return };
 
-        // A lease could expire while its renewal waits for a former leader that never responds.
-        let stranded = self.forwarded.take_if(|to, write| {
-            to != leader
-                && write.repeatable
-                && command::priority_of(&write.command) == Some(Priority::Renewal)
-        });
+        let stranded = self.forwarded.take_if(|to, write| to != leader && write.repeatable);
         for write in stranded {
             self.repeat(write);
         }
@@ -343,6 +338,23 @@ mod tests {
         writes.reject_waiting(&Unavailable::NoLeader, &mut effects);
         assert!(matches!(effects[..], [Effect::ReplyWrite(2, Err(WriteError::Unknown { .. }))]));
         assert_eq!(writes.count(), 0);
+    }
+
+    #[test]
+    fn only_a_repeatable_write_follows_a_new_leader() {
+        let mut writes = Writes::<Numbers>::new(0);
+        writes.forward(0, LEADER, write(1, false, 100), &mut Vec::new());
+        writes.forward(0, LEADER, write(2, true, 100), &mut Vec::new());
+
+        for leader in [None, Some(LEADER)] {
+            writes.redirect(leader);
+            assert!(!writes.has_waiting());
+        }
+
+        writes.redirect(Some(NodeId(3)));
+        let repeated: Vec<_> =
+            writes.take_waiting().iter().map(|write| (write.ticket, write.maybe_applied)).collect();
+        assert_eq!((repeated, writes.count()), (vec![(2, true)], 1));
     }
 
     #[test]
