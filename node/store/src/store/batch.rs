@@ -5,6 +5,7 @@
 //! absent key is not a change. A batch without changes does not increase the revision.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 
@@ -84,6 +85,11 @@ impl Store {
                 changes.push(Effective { key, staged: change, nth, current, is_live });
             }
         }
+        Ok(self.write_effective(changes, growth))
+    }
+
+    /// Writes changes whose keys have been read. Returns the deleted keys.
+    fn write_effective(&mut self, changes: Vec<Effective>, growth: Growth) -> BTreeSet<Bytes> {
         self.accounts.apply(&mut self.active.system, growth);
 
         let revision = self.position.revision + u64::from(!changes.is_empty());
@@ -105,7 +111,7 @@ impl Store {
             }
             self.insert_change(change, revision, shared);
         }
-        Ok(deleted)
+        deleted
     }
 
     /// Adds one change of a batch to the overlay (memtable). `shared` says whether the batch has other
@@ -157,10 +163,27 @@ impl Store {
         self.insert_at(revision, key, row);
     }
 
+    /// Deletes the first keys of a range. The scan yields their rows, so only a quota needs a second read.
     pub(crate) fn delete_range(&mut self, range: &DeleteRange) -> Result<CommandResult, StoreError> {
-        let (keys, next) = self.keys_in(&range.start, range.end.as_ref(), range.limit as usize)?;
-        let staged = keys.into_iter().map(|key| (key, Staged::Delete)).collect();
-        let deleted = self.write_staged(staged)?.len() as u64;
+        let view = self.applied_view();
+        let end = range.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
+        let mut rows = view.scan(Bound::Included(&range.start), end, Values::LeftOut)?;
+
+        let mut changes = Vec::new();
+        let mut growth = Growth::default();
+        for found in rows.by_ref().take(range.limit as usize) {
+            let (key, row) = found?;
+            let current = if self.prefixes.is_counted(&key) {
+                self.read_to_change(&key, Values::LeftOut, None, &mut growth)?
+            } else {
+                Some(row)
+            };
+            changes.push(Effective { key, staged: Staged::Delete, nth: 0, current, is_live: true });
+        }
+        let next = rows.next().transpose()?.map(|(key, _)| key);
+        drop(rows);
+
+        let deleted = self.write_effective(changes, growth).len() as u64;
         let revision = self.position.revision;
         Ok(CommandResult::RangeDeleted(RangeDeleted { deleted, next, revision }))
     }

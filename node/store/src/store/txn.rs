@@ -25,22 +25,6 @@ impl Store {
         View { state: Arc::new(self.applied_state()) }
     }
 
-    /// Returns up to `limit` keys of a range, and the next key after them.
-    pub(crate) fn keys_in(
-        &self,
-        start: &[u8],
-        end: Option<&Bytes>,
-        limit: usize,
-    ) -> Result<(Vec<Bytes>, Option<Bytes>), StoreError> {
-        let end = end.map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
-        let page =
-            self.applied_view().keys(Bound::Included(start), end, limit.saturating_add(1), usize::MAX)?;
-
-        let mut keys: Vec<Bytes> = page.items.into_iter().map(|(key, _)| key).collect();
-        let next = if keys.len() > limit { keys.pop() } else { None };
-        Ok((keys, next))
-    }
-
     fn page_in(
         &self,
         start: &[u8],
