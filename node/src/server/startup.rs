@@ -108,6 +108,9 @@ async fn open(config: &Config, dir: &DiskDir, boot_config: &BootConfig) -> Resul
         let booted = boot::open(&dir, state, &boot_config)?;
         let replay_ms = started.elapsed().as_millis() as u64 - store_ms;
         tracing::info!(store_ms, replay_ms, applied = %booted.raft.applied_index(), last = %booted.raft.last_index(), "store and log are open");
+
+        // Recovery has read whole log segments. On a quiet node, the allocator would keep that memory for good.
+        mimalloc::collect(true);
         Ok::<_, BootError>(booted)
     });
     let booted = opening.await.map_err(ServeError::rejected)??;
