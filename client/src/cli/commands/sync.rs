@@ -321,6 +321,7 @@ impl FileSync<'_> {
 
         self.record(origin, Some(&directory))?;
 
+        directory.find_intact(&files);
         let copies = directory.adopt(&files).map_err(failed)?;
         self.output.note_keys(&copies, "saved a local edit here, because the file follows its key");
         let obstacles = directory.skip_blocked(&mut files);
@@ -345,11 +346,14 @@ impl FileSync<'_> {
 
     /// Makes the files the directory's current version, if the checks accept them.
     async fn publish(&mut self, directory: &mut Directory, files: &Files) -> Result<(), Setback> {
-        let SyncArgs { file: path, check_in_place, .. } = self.args;
+        let SyncArgs { file: path, check, check_in_place, .. } = self.args;
         let failed = |error: anyhow::Error| cannot_update(path, error);
         let rejected =
             |error| Setback::Transient(CliError::Failed(format!("{error}; keeping the directory")));
 
+        if check.is_some() {
+            directory.forget_intact();
+        }
         let staged = directory.stage(files).map_err(failed)?;
         if let Err(error) = self.hooks.check_path(staged.path()).await {
             staged.reject();
@@ -359,6 +363,7 @@ impl FileSync<'_> {
         // The command is due before the last step, which can fail after it has taken effect.
         if let Some(script) = check_in_place {
             directory.begin_trial(staged).map_err(failed)?;
+            directory.forget_intact();
             self.hooks.check_in_place(script).await.map_err(rejected)?;
             self.is_command_due = true;
             directory.accept().map_err(failed)?;

@@ -23,7 +23,7 @@ mod version;
 pub(in crate::cli) use version::has_contents;
 
 use anyhow::{Context as _, ensure};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::symlink;
@@ -55,6 +55,8 @@ pub(in crate::cli) struct Directory {
     current: Version,
     /// The mode of the files, if the user has chosen one.
     mode: Option<u32>,
+    /// The names whose link and file are known to be as wanted. An update only hard-links these files.
+    intact: HashSet<String>,
 }
 
 /// A version that is not current yet.
@@ -118,7 +120,7 @@ impl Directory {
             }
         };
 
-        let mut directory = Directory { root, state, current, mode };
+        let mut directory = Directory { root, state, current, mode, intact: HashSet::new() };
         let was_interrupted = directory.root.join(PENDING_EVENT).exists();
         directory.clean_up()?;
         directory.current.follow_folders(&directory.root)?;
@@ -128,20 +130,54 @@ impl Directory {
         Ok(directory)
     }
 
+    /// Compares the directory with the wanted files once, so that the later steps can skip the intact ones.
+    pub(in crate::cli) fn find_intact(&mut self, files: &Files) {
+        let mut real_folders = BTreeMap::new();
+        let mut if_intact = |name: &Path| {
+            let (name_text, contents) = files.get_key_value(name.to_str()?)?;
+            let is_in_real_folder = folders_above(name).next().is_none_or(|folder| {
+                *real_folders.entry(folder.to_owned()).or_insert_with(|| self.is_real_folder(folder))
+            });
+            let is_as_wanted = is_in_real_folder
+                && self.has_own_target(name)
+                && self.current.has_file(name, contents, self.mode);
+            is_as_wanted.then(|| name_text.clone())
+        };
+        self.intact = self.current.written().iter().filter_map(|name| if_intact(name)).collect();
+    }
+
+    /// Makes the later steps examine and copy every file. That is necessary before a check, which can change files
+    /// and takes time, and which must not wake a watcher by a new hard link.
+    pub(in crate::cli) fn forget_intact(&mut self) {
+        self.intact.clear();
+    }
+
+    fn is_intact(&self, name: &Path) -> bool {
+        name.to_str().is_some_and(|name| self.intact.contains(name))
+    }
+
     /// Returns whether exactly these files are in place.
     pub(in crate::cli) fn has(&self, files: &Files) -> bool {
-        self.current.written() == files.keys().map(PathBuf::from).collect()
-            && files.iter().all(|(name, contents)| has_contents(&self.root.join(name), contents, self.mode))
+        let is_in_place = |(name, contents): (&String, &Vec<u8>)| {
+            self.intact.contains(name) || has_contents(&self.root.join(name), contents, self.mode)
+        };
+        files.iter().all(is_in_place) && self.current.written() == files.keys().map(PathBuf::from).collect()
     }
 
     /// Writes a new version.
-    pub(in crate::cli) fn stage(&self, files: &Files) -> anyhow::Result<Staged> {
+    pub(in crate::cli) fn stage(&mut self, files: &Files) -> anyhow::Result<Staged> {
         self.schedule_event()?;
         let version = Version::create(&self.root.join(STATE_DIRECTORY))?;
 
         version.set_written(&files.keys().map(PathBuf::from).collect())?;
+        version.create_folders(files.keys().map(Path::new))?;
         for (name, contents) in files {
             let old = self.current.path().join(name);
+            if self.intact.contains(name) && fs::hard_link(&old, version.path().join(name)).is_ok() {
+                continue;
+            }
+
+            self.intact.remove(name);
             version.write(Path::new(name), contents, &old, self.mode).with_context(|| format!("`{name}`"))?;
         }
 
@@ -175,7 +211,7 @@ impl Directory {
     /// Makes a version durable and current, and returns the previous one.
     fn swap(&mut self, new: &Version) -> anyhow::Result<Version> {
         let written = new.written();
-        for name in &written {
+        for name in written.iter().filter(|name| !self.is_intact(name)) {
             // Other programs may have changed their files during the check.
             if let Some(obstacle) = self.obstacle_to(name) {
                 anyhow::bail!("`{}` was changed meanwhile", obstacle.display());
@@ -210,7 +246,7 @@ impl Directory {
     /// Deletes the version that was current until now.
     fn retire(&self, old: &Version) -> anyhow::Result<()> {
         let mut changed = self.current.written();
-        changed.retain(|name| !self.current.has_same_file(old, name));
+        changed.retain(|name| !self.is_intact(name) && !self.current.has_same_file(old, name));
         self.discard(old)?;
 
         // This is the event for a subfolder's watchers, and for those that react only to their file's name.
@@ -331,7 +367,7 @@ mod tests {
 
     fn stage(root: &Path, value: u8) -> (Directory, Staged) {
         let files = Files::from([("same".to_owned(), vec![0]), ("changing".to_owned(), vec![value])]);
-        let directory = Directory::open(root, None).unwrap();
+        let mut directory = Directory::open(root, None).unwrap();
         let staged = directory.stage(&files).unwrap();
         (directory, staged)
     }
@@ -339,6 +375,35 @@ mod tests {
     fn publish(root: &Path, value: u8) {
         let (mut directory, staged) = stage(root, value);
         directory.switch_to(staged).unwrap();
+    }
+
+    #[test]
+    fn only_a_file_that_is_as_wanted_behind_its_own_link_counts_as_intact() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        let names =
+            ["same", "a/same", "changed", "edited", "unlinked", "replaced", "redirected", "moved/file"];
+        let mut files = Files::from(names.map(|name| (name.to_owned(), vec![0])));
+        let mut directory = Directory::open(root, None).unwrap();
+        let staged = directory.stage(&files).unwrap();
+        directory.switch_to(staged).unwrap();
+
+        files.insert("changed".to_owned(), vec![1]);
+        fs::write(root.join("edited"), [2]).unwrap();
+        for name in ["unlinked", "replaced", "redirected"] {
+            fs::remove_file(root.join(name)).unwrap();
+        }
+        fs::write(root.join("replaced"), [0]).unwrap();
+        symlink("same", root.join("redirected")).unwrap();
+        fs::rename(root.join("moved"), root.join("elsewhere")).unwrap();
+        symlink("elsewhere", root.join("moved")).unwrap();
+
+        directory.find_intact(&files);
+        assert_eq!(directory.intact, ["same", "a/same"].map(str::to_owned).into());
+
+        directory.mode = Some(0o400);
+        directory.find_intact(&files);
+        assert!(directory.intact.is_empty());
     }
 
     /// Returns the names in the queued events. An event of a watched file has an empty name.

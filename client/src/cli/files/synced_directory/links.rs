@@ -19,7 +19,8 @@ impl Directory {
     pub(super) fn add_links(&self, version: &Version) -> anyhow::Result<()> {
         let mut missing = version.written();
         missing.retain(|name| {
-            self.root.join(name).symlink_metadata().is_err()
+            !self.is_intact(name)
+                && self.root.join(name).symlink_metadata().is_err()
                 && self.has_no_file_above(name)
                 && self.obstacle_to(name).is_none()
         });
@@ -52,8 +53,12 @@ impl Directory {
     }
 
     pub(super) fn is_own_link(&self, name: &Path) -> bool {
+        self.has_own_target(name) && self.has_no_file_above(name)
+    }
+
+    /// Returns whether `name` is a link with the target that `sync` gives it.
+    pub(super) fn has_own_target(&self, name: &Path) -> bool {
         self.root.join(name).read_link().is_ok_and(|target| target == link_target(name))
-            && self.has_no_file_above(name)
     }
 
     pub(super) fn is_real_folder(&self, name: &Path) -> bool {

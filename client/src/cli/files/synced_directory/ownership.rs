@@ -45,13 +45,14 @@ impl Directory {
             let value = name.to_str().and_then(|name| files.get(name));
             value.is_some_and(|value| has_contents(&self.root.join(name), value, None))
         };
-        let mut adopted: BTreeSet<PathBuf> = files.keys().map(PathBuf::from).collect();
+        let unknown = files.keys().filter(|name| !self.intact.contains(*name));
+        let mut adopted: BTreeSet<PathBuf> = unknown.map(PathBuf::from).collect();
         adopted.retain(|name| self.is_real_file(name) && equals_key(name));
 
         // A file that cannot be saved is reported by `skip_blocked`.
         let mut copies = Vec::new();
         for name in self.current.written() {
-            let is_edited = self.is_real_file(&name) && !adopted.contains(&name);
+            let is_edited = !self.is_intact(&name) && self.is_real_file(&name) && !adopted.contains(&name);
             if is_edited && let Ok(copy) = self.saved_directory().and_then(|saved| self.save(&name, &saved)) {
                 copies.push(copy.display().to_string());
                 adopted.insert(name);
@@ -75,6 +76,10 @@ impl Directory {
     pub(in crate::cli) fn skip_blocked(&self, files: &mut Files) -> BTreeSet<String> {
         let mut obstacles = BTreeSet::new();
         files.retain(|name, _| {
+            if self.intact.contains(name) {
+                return true;
+            }
+
             let obstacle = self.obstacle_to(Path::new(name));
             obstacles.extend(obstacle.iter().map(|path| path.display().to_string()));
             obstacle.is_none()

@@ -5,9 +5,10 @@
 
 use crate::atomic_file::GROUP_READABLE;
 use crate::file_access;
+use rustix::fs::{Mode, OFlags};
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
@@ -29,12 +30,15 @@ pub(super) struct Version(PathBuf);
 
 /// Returns whether a file has these bytes, and this mode if one is given.
 pub(in crate::cli) fn has_contents(path: &Path, contents: &[u8], mode: Option<u32>) -> bool {
-    let is_similar = |file: fs::Metadata| {
-        file.is_file()
-            && file.len() == contents.len() as u64
-            && mode.is_none_or(|mode| file.mode() & 0o777 == mode)
-    };
-    path.metadata().is_ok_and(is_similar) && fs::read(path).is_ok_and(|old| old == contents)
+    path.metadata().is_ok_and(|file| is_similar(&file, contents, mode))
+        && fs::read(path).is_ok_and(|old| old == contents)
+}
+
+/// Returns whether a file is regular, and has the wanted length and mode.
+fn is_similar(file: &fs::Metadata, contents: &[u8], mode: Option<u32>) -> bool {
+    file.is_file()
+        && file.len() == contents.len() as u64
+        && mode.is_none_or(|mode| file.mode() & 0o777 == mode)
 }
 
 /// Returns the mode of a folder for files of the given mode. Whoever may read the files may also list and enter
@@ -88,6 +92,29 @@ impl Version {
 
     pub(super) fn set_written(&self, names: &BTreeSet<PathBuf>) -> io::Result<()> {
         write_private(&self.home().join(MANIFEST), &serde_json::to_vec(names)?)
+    }
+
+    /// Returns whether the version has a regular file with these bytes, and with this mode if one is given.
+    pub(super) fn has_file(&self, name: &Path, contents: &[u8], mode: Option<u32>) -> bool {
+        let read = || -> io::Result<bool> {
+            // Opening a named pipe must not block.
+            let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+            let mut file = File::from(rustix::fs::open(self.0.join(name), flags, Mode::empty())?);
+            if !is_similar(&file.metadata()?, contents, mode) {
+                return Ok(false);
+            }
+
+            let mut found = vec![0; contents.len()];
+            file.read_exact(&mut found)?;
+            Ok(found == contents)
+        };
+        read().unwrap_or(false)
+    }
+
+    /// Creates the directories above some files.
+    pub(super) fn create_folders<'a>(&self, names: impl Iterator<Item = &'a Path>) -> io::Result<()> {
+        let folders: BTreeSet<&Path> = names.filter_map(Path::parent).collect();
+        folders.into_iter().try_for_each(|folder| fs::create_dir_all(self.0.join(folder)))
     }
 
     /// Returns whether another version has a regular file with the same name, contents and mode.
