@@ -6,7 +6,13 @@ use crate::cli::error::CliError;
 use crate::cli::output::Output;
 use crate::cli::requests::revisions;
 use crate::{Client, Raw};
+use balsa_wire::kv::DeleteAnswer;
+use balsa_wire::txn::{Deleted, OpResult};
+use std::collections::HashSet;
 use std::time::Duration;
+
+/// The most operations that a transaction can have.
+const DELETE_BATCH_KEYS: usize = 128;
 
 pub(super) async fn get(client: &Client, output: &Output, args: GetArgs) -> Result<(), CliError> {
     // A revision from one prefix's kept history says nothing about the times of another, so use their common
@@ -90,27 +96,58 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
         }
     }
 
-    for key in args.keys {
-        let mut request = client.delete(&key);
-        if let Some(revision) = args.if_revision {
-            request = request.if_revision(revision);
+    let is_plain = args.if_revision.is_none() && !args.if_exists && !args.prev && args.fence.is_none();
+    let mut rest = &args.keys[..];
+    while let Some(first) = rest.first() {
+        let batch = &rest[..if is_plain { batch_length(rest) } else { 1 }];
+        if batch.len() > 1 {
+            delete_batch(client, output, batch).await?;
+        } else {
+            delete_one(client, output, first, &args).await?;
         }
-        if args.if_exists {
-            request = request.if_exists();
-        }
-        if args.prev {
-            request = request.prev();
-        }
-        if let Some(name) = &args.fence {
-            request = request.fence(lock_holder::fence(name)?);
-        }
-
-        let done = request.await?;
-        if let Some(mistake) = mistake_if_absent(&key).filter(|_| !done.deleted) {
-            return Err(mistake);
-        }
-        output.deleted(&done);
+        rest = &rest[batch.len()..];
     }
+    Ok(())
+}
+
+/// Returns how many of the first keys one transaction can delete, and at least 1. A transaction writes each key
+/// once, and a name that may be a mistake must fail before the next one is deleted.
+fn batch_length(keys: &[String]) -> usize {
+    let mut seen = HashSet::new();
+    let fitting = keys.iter().take(DELETE_BATCH_KEYS);
+    fitting.take_while(|key| mistake_if_absent(key).is_none() && seen.insert(*key)).count().max(1)
+}
+
+async fn delete_batch(client: &Client, output: &Output, keys: &[String]) -> Result<(), CliError> {
+    let done = keys.iter().fold(client.txn(), |txn, key| txn.delete(key)).await?;
+    for result in done.results {
+        if let OpResult::Delete(Deleted { key, deleted }) = result {
+            output.deleted(&DeleteAnswer { key, deleted, revision: done.revision, prev: None });
+        }
+    }
+    Ok(())
+}
+
+async fn delete_one(client: &Client, output: &Output, key: &str, args: &DeleteArgs) -> Result<(), CliError> {
+    let mut request = client.delete(key);
+    if let Some(revision) = args.if_revision {
+        request = request.if_revision(revision);
+    }
+    if args.if_exists {
+        request = request.if_exists();
+    }
+    if args.prev {
+        request = request.prev();
+    }
+    if let Some(name) = &args.fence {
+        request = request.fence(lock_holder::fence(name)?);
+    }
+
+    let done = request.await?;
+    if let Some(mistake) = mistake_if_absent(key).filter(|_| !done.deleted) {
+        return Err(mistake);
+    }
+    output.deleted(&done);
     Ok(())
 }
 
