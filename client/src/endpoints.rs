@@ -20,6 +20,27 @@ const LEARNED_MAX: usize = 16;
 const AVOID_FIRST: Duration = Duration::from_millis(200);
 /// The longest time that an endpoint is avoided after failures.
 const AVOID_MAX: Duration = Duration::from_secs(10);
+/// The bounds of [`Liveness::patience`].
+pub(crate) const PATIENCE_MIN: Duration = Duration::from_millis(200);
+const PATIENCE_MAX: Duration = Duration::from_secs(3);
+/// A probe needs up to this many round trips, for a new connection with TLS.
+const PROBE_ROUND_TRIPS: u32 = 4;
+
+/// The signs of life of an endpoint, by which a client detects that it has fallen silent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Liveness {
+    /// How long a response may take before the endpoint is probed, and how long the probe may take.
+    pub(crate) patience: Duration,
+    /// When the endpoint last responded with a leader.
+    pub(crate) heard_at: Option<Instant>,
+    pub(crate) found_silent_at: Option<Instant>,
+}
+
+impl Default for Liveness {
+    fn default() -> Liveness {
+        Liveness { patience: PATIENCE_MIN, heard_at: None, found_silent_at: None }
+    }
+}
 
 /// The known endpoints of a cluster, with their health and the current leader hint.
 #[derive(Debug)]
@@ -39,6 +60,7 @@ struct Endpoint {
     failures: u32,
     avoid_until: Option<Instant>,
     state: State,
+    liveness: Liveness,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -137,6 +159,37 @@ impl Endpoints {
         self.rotate_from(address);
     }
 
+    pub(crate) fn liveness(&self, address: &str) -> Liveness {
+        self.find(address).map(|at| self.nodes[at].liveness).unwrap_or_default()
+    }
+
+    /// Records a response that names a leader. It has no `response_time` if the node was meant to hold the request.
+    pub(crate) fn heard(&mut self, address: &str, now: Instant, response_time: Option<Duration>) {
+        self.update_liveness(address, |liveness| {
+            liveness.heard_at = Some(now);
+            if let Some(time) = response_time {
+                liveness.patience = PATIENCE_MAX.min(PATIENCE_MIN + PROBE_ROUND_TRIPS * time);
+            }
+        });
+    }
+
+    /// Records a probe that has timed out. The node may only be distant, so it gets more time until it responds.
+    pub(crate) fn extend_patience(&mut self, address: &str) {
+        self.update_liveness(address, |liveness| liveness.patience = PATIENCE_MAX.min(2 * liveness.patience));
+    }
+
+    /// Records that `address` has not responded while another node has, so that it is avoided for a while.
+    pub(crate) fn found_silent(&mut self, address: &str, now: Instant) {
+        self.update_liveness(address, |liveness| liveness.found_silent_at = Some(now));
+        self.failed(address, now);
+    }
+
+    fn update_liveness(&mut self, address: &str, update: impl FnOnce(&mut Liveness)) {
+        if let Some(at) = self.find(address) {
+            update(&mut self.nodes[at].liveness);
+        }
+    }
+
     /// Adds an address from a leader hint. At the limit, evicts the oldest learned endpoint.
     fn learn(&mut self, address: &str) {
         if self.nodes.len() - self.given >= LEARNED_MAX {
@@ -174,7 +227,7 @@ impl Endpoints {
 
 impl Endpoint {
     fn new(address: String, state: State) -> Endpoint {
-        Endpoint { address, failures: 0, avoid_until: None, state }
+        Endpoint { address, failures: 0, avoid_until: None, state, liveness: Liveness::default() }
     }
 
     fn is_available(&self, now: Instant) -> bool {

@@ -8,6 +8,7 @@ mod admin;
 mod attempt;
 mod cluster_check;
 mod hedged;
+mod silence;
 
 pub(crate) use cluster_check::{Binding, IDENTITY_PATH};
 #[cfg(feature = "cli")]
@@ -29,6 +30,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use reqwest::header::HeaderMap;
 use reqwest::{Method, Response};
+use silence::OnSilence;
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
@@ -102,6 +104,8 @@ pub(crate) struct Transport {
     token: Token,
     // A blocking `Mutex` suffices for the endpoints, because the lock is never held across an `.await`.
     endpoints: Mutex<Endpoints>,
+    /// Held while a silent endpoint is being probed.
+    probing: tokio::sync::Mutex<()>,
     exactly_once: ExactlyOnce,
     session: OpenSession,
     /// A separate deduplication session for long-running requests, such as lock waits. While a request is
@@ -150,6 +154,7 @@ impl Transport {
             calls: tokio::sync::Semaphore::new(CALLS_MAX),
             token,
             endpoints: Mutex::new(endpoints),
+            probing: tokio::sync::Mutex::default(),
             exactly_once,
             session: OpenSession::default(),
             waiting_session: OpenSession::default(),
@@ -227,13 +232,16 @@ impl Transport {
                 return Err(retry_state.at_deadline());
             }
 
-            let limit = match request.retry {
+            let (limit, on_silence) = match request.retry {
                 // This request cannot be retried after a timeout, so it uses all the remaining time.
-                Retry::Unsafe => left,
-                _ => left.min(attempt_timeout + request.server_wait + upload_time(request)),
+                Retry::Unsafe => (left, OnSilence::Wait),
+                _ => {
+                    (left.min(attempt_timeout + request.server_wait + upload_time(request)), OnSilence::Leave)
+                }
             };
             let began = Instant::now();
-            let (mut attempt, response) = self.attempt(&endpoint, request, write_id, limit, left).await;
+            let (mut attempt, response) =
+                self.attempt(&endpoint, request, write_id, limit, left, on_silence).await;
 
             // A 401 would end the call, although the rotated token may be accepted.
             if self.had_outdated_token(&attempt, began) {
@@ -286,7 +294,8 @@ impl Transport {
             let limit = left.min(self.attempt_timeout);
             let address = endpoint.as_str();
             let sending = self.at_own_cluster(address, request, limit, |request| async move {
-                let response = self.send(self.build_request(address, &request)?, address, &request).await?;
+                let builder = self.build_request(address, &request)?;
+                let response = self.send_unless_silent(builder, address, &request, began).await?;
                 if response.status().is_success() {
                     Ok(response)
                 } else {
@@ -378,7 +387,7 @@ impl Transport {
     }
 
     /// Records a response's leader hint, and probes the leader's address in the background if it is new.
-    fn note_response(self: &Arc<Self>, endpoint: &str, headers: &HeaderMap) {
+    fn note_response(self: &Arc<Self>, endpoint: &str, headers: &HeaderMap, response_time: Option<Duration>) {
         self.prefetch.call_once(|| {
             self.with_endpoints(|endpoints| {
                 for address in endpoints.given_addresses() {
@@ -388,7 +397,13 @@ impl Transport {
         });
 
         let leader = text(headers, header::LEADER);
-        let to_probe = self.with_endpoints(|endpoints| endpoints.answered(endpoint, leader, Instant::now()));
+        let now = Instant::now();
+        let to_probe = self.with_endpoints(|endpoints| {
+            if leader.is_some() {
+                endpoints.heard(endpoint, now, response_time);
+            }
+            endpoints.answered(endpoint, leader, now)
+        });
         let Some(address) = to_probe else { return };
 
         let cluster = text(headers, header::CLUSTER).map(str::to_owned);

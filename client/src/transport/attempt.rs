@@ -2,8 +2,8 @@
 //! [`Attempt`]: success or error response, never connected or connection lost.
 
 use super::{
-    BufferedResponse, IDENTITY_PATH, Request, Retry, Transport, WriteId, invalid, no_response, text,
-    timed_out,
+    BufferedResponse, IDENTITY_PATH, OnSilence, Request, Retry, Transport, WriteId, invalid, no_response,
+    text, timed_out,
 };
 use crate::connections::{Permit, describe};
 use crate::error::Cause;
@@ -31,6 +31,7 @@ impl Transport {
         write_id: &WriteId,
         limit: Duration,
         left: Duration,
+        on_silence: OnSilence,
     ) -> (Attempt, Option<BufferedResponse>) {
         let began = Instant::now();
         let Some(mut permit) = self.permit(endpoint, request, limit).await else {
@@ -46,7 +47,13 @@ impl Transport {
         let sending = self.at_own_cluster(endpoint, request, check_timeout, |request| async move {
             let builder = self.build_request(endpoint, &request)?;
             let builder = with_attempt_headers(builder, &request, write_id, time_for_headers());
-            let sent = tokio::time::timeout(time_for_headers(), self.send(builder, endpoint, &request)).await;
+            let sending = async {
+                match on_silence {
+                    OnSilence::Leave => self.send_unless_silent(builder, endpoint, &request, began).await,
+                    OnSilence::Wait => self.send(builder, endpoint, &request).await,
+                }
+            };
+            let sent = tokio::time::timeout(time_for_headers(), sending).await;
             let response = sent.map_err(|_| Attempt::Broken(timed_out(endpoint)))??;
             if is_success(response.status()) {
                 Ok(response)
@@ -87,13 +94,13 @@ impl Transport {
         limit: Duration,
     ) -> Result<BufferedResponse, Cause> {
         let deadline = Instant::now() + limit;
-        let mut ended = self.attempt(endpoint, request, &WriteId::None, limit, limit).await;
+        let mut ended = self.attempt(endpoint, request, &WriteId::None, limit, limit, OnSilence::Wait).await;
         for _ in 1..self.connections.connector(endpoint).address_count() {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() || !matches!(ended.0, Attempt::NotSent(_)) {
                 break;
             }
-            ended = self.attempt(endpoint, request, &WriteId::None, left, left).await;
+            ended = self.attempt(endpoint, request, &WriteId::None, left, left, OnSilence::Wait).await;
         }
 
         match ended {
@@ -152,8 +159,28 @@ impl Transport {
         Ok(builder.body(request.body.clone()))
     }
 
+    /// Like [`Transport::send`], but gives up if the node is found silent after the attempt `began`.
+    pub(super) async fn send_unless_silent(
+        self: &Arc<Self>,
+        builder: RequestBuilder,
+        endpoint: &str,
+        request: &Request,
+        began: Instant,
+    ) -> Result<Response, Attempt> {
+        // A client's first attempt has compared the endpoints by now.
+        if self.was_found_silent(endpoint, began) {
+            return Err(Attempt::NotSent(timed_out(endpoint)));
+        }
+
+        tokio::select! {
+            biased;
+            result = self.send(builder, endpoint, request) => result,
+            () = self.silence(endpoint, request) => Err(Attempt::Broken(timed_out(endpoint))),
+        }
+    }
+
     /// Sends a request, waits for the response headers, and records the leader address that they name.
-    pub(super) async fn send(
+    async fn send(
         self: &Arc<Self>,
         builder: RequestBuilder,
         endpoint: &str,
@@ -169,6 +196,7 @@ impl Transport {
             return Err(invalid("the request cannot be sent: uri too long".to_owned()));
         }
 
+        let sent_at = Instant::now();
         let response = match client.execute(request).await {
             Ok(response) => response,
             Err(error) if error.is_connect() => return Err(Attempt::NotSent(no_response(endpoint, &error))),
@@ -181,7 +209,10 @@ impl Transport {
         let is_node = response.headers().contains_key(header::REVISION);
         if is_node {
             match self.check_cluster(endpoint, &response, sent) {
-                Ok(true) => self.note_response(endpoint, response.headers()),
+                Ok(true) => {
+                    let response_time = sent.server_wait.is_zero().then(|| sent_at.elapsed());
+                    self.note_response(endpoint, response.headers(), response_time);
+                }
                 Ok(false) => {}
                 // This request exists to learn the cluster's ID, so it may reach any cluster.
                 Err(_) if sent.target == IDENTITY_PATH => {}

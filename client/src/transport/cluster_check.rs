@@ -186,7 +186,14 @@ impl Transport {
         let cluster = |response: BufferedResponse| {
             Some((response.endpoint, text(&response.headers, header::CLUSTER)?.to_owned()))
         };
+        let began = Instant::now().into_std();
         let responses = self.survey(IDENTITY_PATH, usize::MAX, limit).await;
+        if !responses.is_empty() {
+            for silent in self.given().iter().filter(|endpoint| !self.was_heard(endpoint, began)) {
+                self.with_endpoints(|endpoints| endpoints.found_silent(silent, Instant::now().into_std()));
+            }
+        }
+
         let clusters = responses.into_iter().filter_map(cluster).collect();
         if let Some(conflict) = conflict(&clusters) {
             return Err(conflict);

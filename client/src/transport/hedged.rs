@@ -3,7 +3,9 @@
 //! A node that does not respond in time may hang, or the whole cluster may be slow. So the request is also
 //! sent to the next node, while the earlier attempts keep waiting. The first response counts.
 
-use super::{ATTEMPT_TIMEOUT_MAX, BufferedResponse, CallFailure, Request, Transport, WriteId, random};
+use super::{
+    ATTEMPT_TIMEOUT_MAX, BufferedResponse, CallFailure, OnSilence, Request, Transport, WriteId, random,
+};
 use crate::retry::Step;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -46,7 +48,9 @@ impl Transport {
                 let request = request.clone();
                 let left = deadline - now;
                 attempts.spawn(async move {
-                    (transport.attempt(&endpoint, &request, &WriteId::None, left, left).await, endpoint, now)
+                    let attempt =
+                        transport.attempt(&endpoint, &request, &WriteId::None, left, left, OnSilence::Wait);
+                    (attempt.await, endpoint, now)
                 });
             }
 

@@ -45,7 +45,10 @@ async fn delete(endpoint: &str, target: &str) -> Attempt {
     let limit = Duration::from_secs(10);
     let transport = Transport::new(endpoints, Scheme::Http, Token::None, limit, ExactlyOnce::Session);
     let request = plain(Method::DELETE, target.to_owned(), Retry::Unsafe);
-    Arc::new(transport.unwrap()).attempt(endpoint, &request, &WriteId::None, limit, limit).await.0
+    Arc::new(transport.unwrap())
+        .attempt(endpoint, &request, &WriteId::None, limit, limit, OnSilence::Wait)
+        .await
+        .0
 }
 
 #[tokio::test]

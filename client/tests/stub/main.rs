@@ -180,6 +180,7 @@ async fn a_dead_endpoint_or_leader_causes_no_error() {
 async fn a_leader_among_the_endpoints_is_followed() {
     let item = r#"{"key":"a","value":1,"revision":3,"create_revision":3,"version":1}"#;
     let leader = Stub::start([Reply::ok(item)]).await;
+    leader.set_script([Reply::ok(item).leader(leader.address())]);
     let follower = Stub::start([Reply::ok(item).leader(leader.address())]).await;
     let client = client(&[leader.address(), follower.address()], LONG, ExactlyOnce::Session);
     for _ in 0..6 {

@@ -26,6 +26,7 @@ import { type Identity, Lineage, checkOneCluster, identityOf } from './lineage.j
 import { Queue, Queues } from './queue.js';
 import { Session } from './session.js';
 import { type Settings, protectsTokens } from './settings.js';
+import { SilenceDetector } from './silence.js';
 import { linked, sharedController, sleep, unlessAborted } from './time.js';
 
 const BACKOFF_MAX_MS = 500;
@@ -97,6 +98,7 @@ export class Transport {
   /** The registrations and elections of this client, by their keys. */
   readonly keyOwners = new Map<string, KeyOwner>();
   readonly #connections: Connections;
+  readonly #silence: SilenceDetector;
   readonly #queues = {
     ordinary: new Queue(64),
     renewal: new Queue(128),
@@ -115,6 +117,7 @@ export class Transport {
 
   constructor(readonly settings: Settings) {
     this.#connections = new Connections(settings);
+    this.#silence = new SilenceDetector(settings.endpoints, (endpoint, limitMs) => this.#probe(endpoint, limitMs));
     this.#preferred = Math.floor(Math.random() * settings.endpoints.length);
     this.#mustCompare = settings.endpoints.length > 1 && !settings.expectedCluster;
   }
@@ -202,16 +205,42 @@ export class Transport {
     const timers = [setTimeout(() => controller.abort(), limit)];
 
     const identify = async (endpoint: string) => {
-      const request = { method: 'GET', headers: {}, body: undefined, signal: controller.signal };
-      const response = await this.#connections.send(lane, `${endpoint}/livez`, request);
-      await finished(response.resume());
-      timers.push(setTimeout(() => controller.abort(), performance.now() - started + STRAGGLER_WAIT_MS));
-      const identity = response.statusCode === 200 && identityOf(response.headers);
-      if (identity) found.set(endpoint, identity);
+      const identity = await this.#identify(endpoint, lane, controller.signal);
+      const tookMs = performance.now() - started;
+      timers.push(setTimeout(() => controller.abort(), tookMs + STRAGGLER_WAIT_MS));
+      if (!identity) return;
+
+      found.set(endpoint, identity);
+      this.#silence.heard(endpoint, tookMs);
     };
     await Promise.allSettled(this.settings.endpoints.map(identify));
     timers.forEach(clearTimeout);
     return found;
+  }
+
+  /** Returns an endpoint's identity, unless it has no leader. */
+  async #identify(endpoint: string, lane: Lane, signal: AbortSignal): Promise<Identity | undefined> {
+    const response = await this.#connections.send(lane, `${endpoint}/livez`, {
+      method: 'GET',
+      headers: {},
+      body: undefined,
+      signal,
+    });
+    await finished(response.resume());
+    return response.statusCode === 200 ? identityOf(response.headers) : undefined;
+  }
+
+  /** Returns whether an endpoint can serve this client. */
+  async #probe(endpoint: string, limitMs: number): Promise<boolean> {
+    if (this.#isClosed) return false;
+
+    const controller = new AbortController();
+    const timer = setTimeout(() => controller.abort(), limitMs);
+    const identity = await this.#identify(endpoint, 'upkeep', controller.signal).catch(() => undefined);
+    clearTimeout(timer);
+
+    const own = this.settings.expectedCluster || this.lineage.current;
+    return identity !== undefined && (!own || identity.cluster === own);
   }
 
   /** Returns `undefined` if the session has expired and the write can be sent in a new one. */
@@ -350,7 +379,10 @@ export class Transport {
     );
     const url = `${endpoint}${call.path}${query.length ? '?' : ''}${query.join('&')}`;
     const { controller, unlink } = linked(call.signal);
-    const timer = setTimeout(() => controller.abort(new Error('timed out')), limit);
+    const timeOut = () => controller.abort(new Error('timed out'));
+    const timer = setTimeout(timeOut, limit);
+    const sentAt = performance.now();
+    const endWatch = this.#silence.watch(endpoint, (call.body?.length ?? 0) / UPLOAD_BYTES_PER_MS, timeOut);
     let response: IncomingMessage,
       data: unknown,
       text = '',
@@ -362,6 +394,10 @@ export class Transport {
         body: call.body,
         signal: controller.signal,
       });
+      endWatch();
+      if ('balsa-leader' in response.headers)
+        this.#silence.heard(endpoint, call.kind === 'wait' ? undefined : performance.now() - sentAt);
+
       isSuccess = response.statusCode! < 300;
       const type = response.headers['content-type'] ?? '';
       const isNode = isSuccess ? 'balsa-revision' in response.headers : type.startsWith('application/problem+json');
@@ -380,6 +416,7 @@ export class Transport {
       throw new Unavailable(`no response from ${endpoint}: ${messageOf(error)}`, undefined, error);
     } finally {
       clearTimeout(timer);
+      endWatch();
       unlink();
     }
     this.#checkCluster(endpoint, call, response);
