@@ -69,6 +69,11 @@ impl<'a> Item<'a> {
         }
     }
 
+    /// Creates the JSON representation of a key whose raw value follows separately.
+    pub(super) fn before_bytes(key: &'a [u8], stored: &'a Value) -> Item<'a> {
+        Item { content_type: stored.content_type.as_deref(), ..Item::without_value(key, stored) }
+    }
+
     /// Creates the JSON representation of a key without its value, for `?keys_only`.
     pub(super) fn without_value(key: &'a [u8], stored: &Value) -> Item<'a> {
         let Key { key, key_base64 } = Key::new(key);

@@ -29,6 +29,9 @@ use hyper::header::{
 use serde::Serialize;
 use std::ops::Bound;
 
+/// The media type of a raw value with its metadata: one line of JSON, and then the value's bytes.
+const ITEM_WITH_BYTES: &str = "application/vnd.balsa.item";
+
 #[derive(Serialize)]
 struct PutResponse<'a> {
     key: &'a str,
@@ -91,8 +94,12 @@ async fn read(context: &RequestContext, head: &RequestHead) -> Result<Response, 
         Evaluation::Send if query.raw || accepts_raw(&head.headers) => raw_response(&value),
         Evaluation::Send => {
             let ttl_ms = leases::remaining_ms_of(context, &view, value.lease);
-            let item = Item::new(key.as_bytes(), &value).with_ttl_ms(ttl_ms);
-            sized_json(&item, key.len() + value.value.len())?
+            if value.content_type.is_some() && weight_in(&head.headers, ITEM_WITH_BYTES) > 0 {
+                with_bytes(&Item::before_bytes(key.as_bytes(), &value).with_ttl_ms(ttl_ms), &value.value)
+            } else {
+                let item = Item::new(key.as_bytes(), &value).with_ttl_ms(ttl_ms);
+                sized_json(&item, key.len() + value.value.len())?
+            }
         }
     };
     Ok((Revision(view.revision()), Etag(value.revision), AppliedAge(age_ms), VARY_ACCEPT, response)
@@ -267,15 +274,26 @@ fn raw_response(value: &Value) -> Response {
     response
 }
 
+/// Returns a response of the type [`ITEM_WITH_BYTES`].
+fn with_bytes(item: &Item<'_>, bytes: &[u8]) -> Response {
+    let mut body = serde_json::to_vec(item).expect("an item can be serialized");
+    body.push(b'\n');
+    body.extend_from_slice(bytes);
+    ([(CONTENT_TYPE, ITEM_WITH_BYTES), (X_CONTENT_TYPE_OPTIONS, "nosniff")], body).into_response()
+}
+
 /// Returns whether the `Accept` header requests the value's bytes instead of the JSON envelope, by giving
 /// `application/octet-stream` a greater weight than `application/json` (RFC 9110 section 12.5.1).
 fn accepts_raw(headers: &HeaderMap) -> bool {
-    let weight_of = |wanted: &str| {
-        let ranges = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
-        let ranges = ranges.flat_map(|value| value.split(','));
-        ranges.filter_map(|range| weight(range, wanted)).max().unwrap_or(0)
-    };
-    headers.contains_key(ACCEPT) && weight_of("application/octet-stream") > weight_of("application/json")
+    headers.contains_key(ACCEPT)
+        && weight_in(headers, "application/octet-stream") > weight_in(headers, "application/json")
+}
+
+/// Returns the weight that the `Accept` header gives a media type by name, in thousandths.
+fn weight_in(headers: &HeaderMap, wanted: &str) -> u32 {
+    let ranges = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let ranges = ranges.flat_map(|value| value.split(','));
+    ranges.filter_map(|range| weight(range, wanted)).max().unwrap_or(0)
 }
 
 /// Returns the weight of a media range in an `Accept` header, in thousandths, if the range names the type

@@ -10,7 +10,7 @@ from typing import Any, Self
 from urllib.parse import quote
 
 from ._errors import BalsaError, Conflict, LeaseLost, NotApplied, OutcomeUnknown
-from ._items import Item, duration, parse_item, path, raw_value
+from ._items import ITEM_WITH_BYTES, Item, duration, parse_item, path, raw_value, split_item, value_of
 from ._json import UNPARSED, encode
 from ._leader import Candidate
 from ._leases import Lease
@@ -73,8 +73,8 @@ class AsyncClient(Owner):
 
         A `stale` read returns one node's state. It works without a quorum, but can miss writes, even those of this client.
         """
-        item = await self.item(key, stale=stale)
-        return default if item is None else item.value
+        found = await self._read(key, read_query(stale=True) if stale else {})
+        return default if found is None else value_of(found)
 
     async def item(self, key: str, *, revision: int | None = None, stale: bool = False) -> Item | None:
         """Returns a key's value with its revision, now or as it was at `revision`."""
@@ -385,12 +385,14 @@ class AsyncClient(Owner):
 
     async def _read(self, key: str, query: Mapping[str, str | int]) -> Any:
         """Returns the response for a key, or `None` if the key does not exist."""
+        call = Call(Kind.READ, "GET", path("kv", key), query, headers={"accept": f"{ITEM_WITH_BYTES}, application/json"})
         try:
-            return await self._transport.json(Call(Kind.READ, "GET", path("kv", key), query))
+            response = await self._transport.send(call)
         except NotApplied as error:
             if error.code != "key_not_found":
                 raise
             return None
+        return split_item(response.content) if response.headers.get("content-type") == ITEM_WITH_BYTES else response.json()
 
     async def _put(self, key: str, value: Any, kind: str | None, revision: int | None, query: dict[str, str] | None) -> int:
         body, kind = raw_value(value, kind) or (encode({"value": value}), "application/json")

@@ -1,12 +1,17 @@
 """Keys and values, and their encoding in requests and responses."""
 
 import base64
+import contextlib
 import re
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote
 
+from ._json import decode
+
 BYTES = "application/octet-stream"
+#: The media type of an item whose value follows it as bytes, instead of being encoded in it.
+ITEM_WITH_BYTES = "application/vnd.balsa.item"
 _TEXT_TYPES = re.compile("^text/|json|xml|yaml|toml|javascript|charset=", re.IGNORECASE)
 
 
@@ -31,12 +36,31 @@ def key_of(data: dict[str, Any]) -> str:
 
 
 def parse_item(data: dict[str, Any]) -> Item:
-    content_type, value = data.get("content_type"), data.get("value")
+    revisions = data["revision"], data["create_revision"], data["version"]
+    return Item(key_of(data), value_of(data), *revisions, data.get("lease"), data.get("content_type"))
+
+
+def value_of(data: dict[str, Any]) -> Any:
     if "value_base64" in data:
-        value = base64.b64decode(data["value_base64"])
-    elif content_type and not _TEXT_TYPES.search(content_type):
-        value = str(value).encode()
-    return Item(key_of(data), value, data["revision"], data["create_revision"], data["version"], data.get("lease"), content_type)
+        return base64.b64decode(data["value_base64"])
+
+    value = data.get("value")
+    return value.encode() if isinstance(value, str) and _is_binary(data.get("content_type")) else value
+
+
+def split_item(body: bytes) -> dict[str, Any]:
+    """Parses a response of the type `ITEM_WITH_BYTES`, and returns the item with the value that `value_of` would give it."""
+    fields, _, value = body.partition(b"\n")
+    data: dict[str, Any] = decode(fields)
+    data["value"] = value
+    if not _is_binary(data["content_type"]):
+        with contextlib.suppress(UnicodeDecodeError):
+            data["value"] = value.decode()
+    return data
+
+
+def _is_binary(content_type: str | None) -> bool:
+    return bool(content_type and not _TEXT_TYPES.search(content_type))
 
 
 def raw_value(value: Any, content_type: str | None) -> tuple[bytes, str] | None:

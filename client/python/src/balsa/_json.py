@@ -10,16 +10,17 @@ UNPARSED = "application/json"
 _TOKENS = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*":?|[\[\]{},]')
 # More than the depth at which any response contains a stored value.
 _ENVELOPE_DEPTH = 16
+_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 
 def encode(data: Any) -> bytes:
-    return json.dumps(data, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+    return _ENCODER.encode(data).encode()
 
 
 def decode(response: bytes) -> Any:
     """Parses a response. A stored value that cannot be parsed becomes bytes with the content type `UNPARSED`."""
     try:
-        return json.loads(response)
+        return json.loads(response.decode())
     except ValueError, RecursionError:
         pass
     parts, copied = [], 0

@@ -4,8 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ._errors import ClusterChanged
-from ._items import Item, key_of, parse_item
-from ._json import decode
+from ._items import Item, key_of, parse_item, value_of
 from ._runtime import Lane
 from ._transport import Call, Kind, Transport
 
@@ -33,27 +32,37 @@ class Keys(list[str], _Listing):
     """Keys in order, with the `revision` and the `cursor` of a `Range`."""
 
 
+class Values(dict[str, Any], _Listing):
+    """The values of a mirror, by their keys without the prefix."""
+
+
 def read_query(*, descending: bool = False, stale: bool = False, **given: str | int | None) -> Query:
     """Returns the query parameters of a read, without those that are not set."""
     given |= {"order": "desc" if descending else None, "consistency": "stale" if stale else None}
     return {name: value for name, value in given.items() if value is not None}
 
 
-async def read_range(
-    transport: Transport,
-    query: Query,
-    limit: int | None = None,
-    lane: Lane = Lane.ORDINARY,
-    on_page: Callable[[], None] = lambda: None,
-) -> Range:
+async def read_range(transport: Transport, query: Query, limit: int | None) -> Range:
     found = Range()
 
     def add(page: Any) -> int:
         found.extend(map(parse_item, page.get("items", [])))
+        return len(found)
+
+    await _read_pages(transport, query, limit, Lane.ORDINARY, found, add)
+    return found
+
+
+async def read_values(transport: Transport, prefix: str, on_page: Callable[[], None]) -> Values:
+    found, start = Values(), len(prefix)
+
+    def add(page: Any) -> int:
+        for item in page.get("items", []):
+            found[key_of(item)[start:]] = value_of(item)
         on_page()
         return len(found)
 
-    await _read_pages(transport, query, limit, lane, found, add)
+    await _read_pages(transport, {"prefix": prefix}, None, Lane.UPKEEP, found, add)
     return found
 
 
@@ -100,7 +109,7 @@ async def _read_pages(
             call.first_limit = _MIRROR_FIRST_SECONDS
         response = await transport.send(call)
 
-        page, cluster = decode(response.content), response.headers.get("balsa-cluster")
+        page, cluster = response.json(), response.headers.get("balsa-cluster")
         if is_first:
             listing.revision, listing._cluster = page["revision"], cluster
         if cluster != listing._cluster:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from ._cache import CacheFile
 from ._errors import BalsaError, ClusterChanged, Compacted, Unavailable
-from ._ranges import read_range
+from ._ranges import read_values
 from ._retries import Retries
 from ._runtime import Lane
 from ._snapshot import DELETED, Snapshot
@@ -72,13 +72,13 @@ class Replica:
 
     async def load(self) -> None:
         started = now()
-        items = await read_range(self._transport, {"prefix": self._prefix}, None, Lane.UPKEEP, self._advance)
-        cluster = items._cluster
+        values = await read_values(self._transport, self._prefix, self._advance)
+        cluster = values._cluster
         if self._cache and cluster:
             await self._cache.follow(cluster, self._transport.identity)
-        self._stream = Stream(self._transport, {"prefix": self._prefix}, items.revision, cluster)
+        self._stream = Stream(self._transport, {"prefix": self._prefix}, values.revision, cluster)
         self._cluster, self._target = cluster, None
-        self.state = self._live = Snapshot({item.key[len(self._prefix) :]: item.value for item in items}, items.revision)
+        self.state = self._live = Snapshot(values, values.revision)
         self.confirmed_at, self.error = started, None
         self._retries.succeeded()
         self._settled.set()

@@ -14,8 +14,10 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any
 
-from ._connections import Connection, TaskConnection, ThreadConnection
+from ._endpoints import Endpoint
+from ._http import Connection
 from ._process import ProcessId, process_id
+from ._sockets import Socket, TaskSocket, ThreadSocket
 from ._waiting import Queue, call_in, now, run
 
 _IDLE_CONNECTIONS_MAX = 64
@@ -24,7 +26,7 @@ _EXIT_SECONDS = 2
 _all: set[weakref.ref[Runtime]] = set()
 
 
-class Lane(enum.Enum):
+class Lane(enum.IntEnum):
     """A class of calls with its own queue and connections, so that no other class can delay it."""
 
     ORDINARY = enum.auto()
@@ -52,11 +54,19 @@ class Runtime(abc.ABC):
         """Returns whether the background work still runs, and does so in this process."""
         return self._process == process_id()
 
-    def take(self, lane: Lane) -> Connection:
-        try:
-            return self._idle[lane].pop()
-        except IndexError:
-            return self._connect()
+    def take(self, lane: Lane, endpoint: Endpoint) -> Connection:
+        """Returns an idle connection to an endpoint, or a new one."""
+        while True:
+            try:
+                connection = self._idle[lane].pop()
+            except IndexError:
+                return self.new_connection(endpoint)
+            if connection.endpoint is endpoint and connection.is_reusable():
+                return connection
+            connection.close()
+
+    def new_connection(self, endpoint: Endpoint) -> Connection:
+        return Connection(endpoint, self._new_socket(), self._tls)
 
     def put_back(self, lane: Lane, connection: Connection) -> None:
         if self._is_closed or len(self._idle[lane]) >= _IDLE_CONNECTIONS_MAX:
@@ -89,7 +99,7 @@ class Runtime(abc.ABC):
         """Does work that blocks, without blocking other callers."""
 
     @abc.abstractmethod
-    def _connect(self) -> Connection: ...
+    def _new_socket(self) -> Socket: ...
 
 
 class ThreadRuntime(Runtime):
@@ -108,16 +118,16 @@ class ThreadRuntime(Runtime):
     async def offload[T](self, work: Callable[[], T]) -> T:
         return work()
 
-    def _connect(self) -> Connection:
-        return ThreadConnection(self._tls)
+    def _new_socket(self) -> Socket:
+        return ThreadSocket()
 
 
 class TaskRuntime(Runtime):
     def __init__(self, tls: ssl.SSLContext) -> None:
         super().__init__(tls)
         self._loop = asyncio.get_running_loop()
-        self._tasks: set[asyncio.Task[Any]] = set()
-        self._connections: weakref.WeakSet[Connection] = weakref.WeakSet()
+        self._tasks: set[asyncio.Future[Any]] = set()
+        self._sockets: weakref.WeakSet[Socket] = weakref.WeakSet()
         self._lifetime = self._live()
         run(anext(self._lifetime))
 
@@ -142,21 +152,25 @@ class TaskRuntime(Runtime):
         while self._tasks and now() < deadline:
             await asyncio.wait(self._tasks, timeout=deadline - now())
 
-    def _connect(self) -> Connection:
-        connection = TaskConnection(self._tls, self._start)
-        self._connections.add(connection)
-        return connection
+    def _new_socket(self) -> Socket:
+        socket = TaskSocket(self._track)
+        self._sockets.add(socket)
+        return socket
 
     def _start[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = self._loop.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._forget)
+        self._track(task)
         return task
 
-    def _forget(self, task: asyncio.Task[Any]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled():
-            task.exception()  # the error of an interrupted request concerns nobody
+    def _track(self, work: asyncio.Future[Any]) -> None:
+        """Makes `close` and the end of the event loop wait for some work."""
+        self._tasks.add(work)
+        work.add_done_callback(self._forget)
+
+    def _forget(self, work: asyncio.Future[Any]) -> None:
+        self._tasks.discard(work)
+        if not work.cancelled():
+            work.exception()  # the caller of shielded work may have been cancelled
 
     async def _live(self) -> AsyncIterator[None]:
         """Cleans up when the loop ends. asyncio has no hook for that, but it closes the asynchronous generators last."""
@@ -165,8 +179,8 @@ class TaskRuntime(Runtime):
         finally:
             if self.is_running():
                 self.exit(now() + _EXIT_SECONDS)
-                for connection in self._connections:
-                    connection.close()
+                for socket in self._sockets:
+                    socket.close()
                 if self._tasks:
                     await asyncio.wait(self._tasks, timeout=_EXIT_SECONDS)
 

@@ -1,6 +1,5 @@
 """The endpoints and credentials: from arguments, variables, a context of the command line tool, or a Pod's mounted secrets."""
 
-import ipaddress
 import json
 import math
 import os
@@ -9,8 +8,7 @@ import ssl
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import httpx
-
+from ._endpoints import Endpoint
 from ._errors import SettingsError
 from ._waiting import now
 
@@ -116,15 +114,6 @@ def resolve(
     return Settings(urls, Token(token, token_file), ca, expected, timeout, update_timeout, unproven, inherited)
 
 
-def protects_tokens(endpoint: str) -> bool:
-    """Returns whether a token may be sent: never without TLS to another machine."""
-    url = httpx.URL(endpoint)
-    try:
-        return url.scheme == "https" or url.host == "localhost" or ipaddress.ip_address(url.host).is_loopback
-    except ValueError:
-        return False
-
-
 def _check_choice_of_cluster(*, is_chosen: bool) -> None:
     """Raises if a variable that was meant to choose the cluster is empty or misnamed, so that a default would apply."""
     for name in ["BALSA_EXPECTED_CLUSTER", *([] if is_chosen else ["BALSA_ENDPOINTS", "BALSA_CONTEXT"])]:
@@ -144,18 +133,7 @@ def _endpoints_variable(context: str | None) -> str | None:
 
 def _urls(endpoints: str | list[str]) -> list[str]:
     listed = re.findall(r"""[^\s,;"']+""", endpoints if isinstance(endpoints, str) else ",".join(endpoints))
-    return list(dict.fromkeys(map(_url, listed)))
-
-
-def _url(endpoint: str) -> str:
-    try:
-        url = httpx.URL(endpoint if "://" in endpoint else f"http://{endpoint}")
-    except httpx.InvalidURL:
-        url = httpx.URL()
-    if url.scheme not in ("http", "https") or not url.host or url.userinfo or url.query or not 0 <= (url.port or 0) < 65536:
-        raise SettingsError("an endpoint is invalid; use the form http://HOST:PORT")
-    has_port = "://" in endpoint or re.search(r":\d+(/|$)", endpoint)
-    return str(url if has_port else url.copy_with(port=3000)).rstrip("/")
+    return list(dict.fromkeys(Endpoint(text).url for text in listed))
 
 
 def _context(name: str | None) -> dict[str, str]:

@@ -11,24 +11,23 @@ import enum
 import math
 import random
 import secrets
-import ssl
 import threading
 import weakref
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-import httpx
-
 from . import _errors
-from ._connections import Connection
+from ._endpoints import Endpoint
 from ._errors import BalsaError, ClusterChanged, Conflict, Denied, NotApplied, OutcomeUnknown, SettingsError, Unavailable
-from ._json import decode, encode
+from ._http import Connection, NotConnected, Response, encode_request
+from ._json import encode
 from ._lineage import Identity, Lineage, check_one_cluster, identity_of
 from ._process import process_id
 from ._runtime import Lane, Runtime, TaskRuntime, ThreadRuntime
 from ._session import Session
-from ._settings import Settings, protects_tokens
+from ._settings import Settings
+from ._silence import SilenceDetector
 from ._waiting import Event, Queue, now
 
 _BACKOFF_MAX_SECONDS = 0.5
@@ -65,6 +64,7 @@ class Call:
     first_limit: float = math.inf
     # Ends the retries early.
     is_abandoned: Callable[[], bool] = lambda: False
+    attempts: int = 0
     # Whether an attempt may have been applied.
     is_in_doubt: bool = False
     # The connection of a successful stream, which the caller must close.
@@ -120,7 +120,8 @@ class Transport:
         self.settings = settings
         self.blocks = blocks
         self._closed = Event(blocks)
-        self._gets_token = {endpoint: protects_tokens(endpoint) for endpoint in settings.endpoints}
+        self._endpoints = {url: Endpoint(url) for url in settings.endpoints}
+        self._silence = SilenceDetector(settings.endpoints)
         self._preferred = random.randrange(len(settings.endpoints))
         #: The clusters that this client has followed, unless a setting names its cluster.
         self.lineage = Lineage()
@@ -166,7 +167,7 @@ class Transport:
         await self.event().wait_for(seconds)
 
     async def json(self, call: Call) -> Any:
-        return decode((await self.send(call)).content)
+        return (await self.send(call)).json()
 
     async def clean_up(
         self, method: str, path: str, timeout: float, query: dict[str, int] | None = None, headers: dict[str, str] | None = None
@@ -188,7 +189,7 @@ class Transport:
         """Returns the identity of the client's cluster, or `None` if the node that responds has no leader."""
         return identity_of((await self.send(Call(Kind.READ, "GET", "/livez", lane=Lane.UPKEEP))).headers)
 
-    async def send(self, call: Call) -> httpx.Response:
+    async def send(self, call: Call) -> Response:
         """Returns the successful response to a call. A write is applied at most once."""
         for name, value in (call.query or {}).items():
             if not isinstance(value, str | int):
@@ -237,14 +238,27 @@ class Transport:
         endpoints, after = self.settings.endpoints, self._preferred + 1
         found = {}
         for endpoint in endpoints[after:] + endpoints[:after]:
-            request = httpx.Request("GET", f"{endpoint}/livez", extensions={"timeout": httpx.Timeout(limit).as_dict()})
-            with contextlib.suppress(httpx.RequestError, ssl.SSLError):
-                response = await self._exchange(request, Call(Kind.READ, "GET", "/livez", lane=call.lane))
-                if response.is_success and (identity := identity_of(response.headers)):
-                    found[endpoint] = identity
+            if identity := await self._identify(endpoint, limit):
+                found[endpoint] = identity
         return found
 
-    async def _write(self, call: Call, deadline: float) -> httpx.Response | None:
+    async def _identify(self, endpoint: str, limit: float) -> Identity | None:
+        """Returns an endpoint's identity, if it responds within `limit` and has a leader."""
+        node, started = self._endpoints[endpoint], now()
+        with contextlib.suppress(OSError), contextlib.closing(self.runtime.new_connection(node)) as connection:
+            await connection.send(encode_request(node, "GET", "/livez", {}, {}, b""), limit, limit)
+            response = await connection.response(limit)
+            if response.is_success and (identity := identity_of(response.headers)):
+                self._silence.heard(endpoint, now() - started)
+                return identity
+        return None
+
+    async def _probe(self, endpoint: str, limit: float) -> bool:
+        """Returns whether an endpoint can serve this client."""
+        identity = await self._identify(endpoint, limit)
+        return identity is not None and (self.settings.expected_cluster or self.lineage.current) in (None, identity.cluster)
+
+    async def _write(self, call: Call, deadline: float) -> Response | None:
         """Returns `None` if the session has expired and the write can be sent in a new one."""
         local = self.local
         session = await (self._borrow_session if call.kind is Kind.WAIT else self._shared_session)(local, deadline)
@@ -296,7 +310,7 @@ class Transport:
                 raise
             return None
 
-    async def _retry(self, call: Call, deadline: float, session_header: Callable[[], str] | None) -> httpx.Response:
+    async def _retry(self, call: Call, deadline: float, session_header: Callable[[], str] | None) -> Response:
         # An attempt is shorter than the call, so that a hung node leaves time to try others.
         limit = min(max(min(deadline - now(), self.settings.timeout) / 3, 0.2), 10)
         endpoints, place, retries = self.settings.endpoints, self._preferred, 0
@@ -324,7 +338,7 @@ class Transport:
                 raise failure
             await self.sleep(pause)
 
-    async def _attempt(self, endpoint: str, call: Call, token: str | None, limit: float) -> httpx.Response:
+    async def _attempt(self, endpoint: str, call: Call, token: str | None, limit: float) -> Response:
         """Sends a call once. Raises `Unavailable` if another attempt can help."""
         if not (expected := self.settings.expected_cluster):
             return await self._attempt_in_lineage(endpoint, call, token, limit)
@@ -333,7 +347,7 @@ class Transport:
             self.settings.unproven.discard(endpoint)
         return await self._request(endpoint, call, token, limit, {"expected_cluster": expected})
 
-    async def _attempt_in_lineage(self, endpoint: str, call: Call, token: str | None, limit: float) -> httpx.Response:
+    async def _attempt_in_lineage(self, endpoint: str, call: Call, token: str | None, limit: float) -> Response:
         """Sends a call to the cluster that the client follows, and looks for that cluster if the endpoint has another one."""
         if not (cluster := self.lineage.current):
             return await self._request(endpoint, call, token, limit, {})
@@ -346,61 +360,83 @@ class Transport:
             self.lineage.choose(await self._survey(call, limit / endpoints), endpoints)
         raise Unavailable(f"{endpoint} does not belong to cluster {cluster}")
 
-    async def _request(self, endpoint: str, call: Call, token: str | None, limit: float, more: dict[str, str]) -> httpx.Response:
-        headers, query = dict(call.headers), {**(call.query or {}), **more}
+    async def _request(self, endpoint: str, call: Call, token: str | None, limit: float, more: dict[str, str]) -> Response:
+        node, headers = self._endpoints[endpoint], call.headers.copy()
         if call.method != "GET":
             headers["balsa-keep-text"] = "true"
-            headers |= {name: f"{value} {headers.get(name, '')}".strip() for name, value in self.settings.inherited.items()}
-        if token and self._gets_token[endpoint]:
+            for name, value in self.settings.inherited.items():
+                headers[name] = f"{value} {headers.get(name, '')}".strip()
+        if token and node.protects_tokens:
             headers["authorization"] = f"Bearer {token}"
         if limit >= 1.2 and call.kind is not Kind.WAIT:
             # The node's own timeout comes first, so that its response states the outcome.
             headers["balsa-timeout-ms"] = str(round((limit - 0.2) * 1000))
-        # Half of a short attempt is less than one round trip on a slow link.
-        timeouts = {"connect": max(limit / 2, min(limit, 1)), "write": limit, "read": limit}
+
+        request = encode_request(node, call.method, call.path, {**(call.query or {}), **more}, headers, call.body)
         try:
-            url = httpx.URL(endpoint + call.path, params=query) if query else endpoint + call.path
-            request = httpx.Request(call.method, url, headers=headers, content=call.body, extensions={"timeout": timeouts})
-            response = await self._exchange(request, call)
-        except httpx.InvalidURL as error:
-            raise NotApplied(f"the request cannot be sent: {error}") from error
-        except (httpx.ConnectError, httpx.ConnectTimeout) as error:
+            response = await self._exchange(node, request, call, limit)
+        except NotConnected as error:
             raise self._not_connected(endpoint, error) from error
-        except (httpx.RequestError, ssl.SSLError) as error:
+        except OSError as error:
             call.is_in_doubt = True
-            raise Unavailable(f"no response from {endpoint}: {str(error) or type(error).__name__}") from error
+            raise Unavailable(f"no response from {endpoint}: {str(error) or 'timed out'}") from error
+
         mismatch = self._mismatch(endpoint, call, response)
         if response.is_success and "balsa-revision" in response.headers and not mismatch:
-            timeouts["read"] = SILENCE_MAX_SECONDS  # applies to the body of a stream
             return response
         if call.connection:
             call.connection.close()
-        raise mismatch or self._error_of(
-            endpoint, call, response, is_token_withheld=bool(token) and "authorization" not in headers
-        )
+        raise mismatch or self._error_of(endpoint, call, response, is_token_withheld=bool(token) and not node.protects_tokens)
 
-    async def _exchange(self, request: httpx.Request, call: Call) -> httpx.Response:
-        runtime = self.runtime
-        connection = call.in_flight = runtime.take(call.lane)
+    async def _exchange(self, node: Endpoint, request: bytes, call: Call, limit: float) -> Response:
+        """Sends a request and reads the response. Gives up after `limit` without progress, or once the node is found silent."""
+        # Half of a short attempt is less than one round trip on a slow link.
+        connect_limit = max(limit / 2, min(limit, 1))
+        if not call.attempts:
+            connect_limit = min(connect_limit, 2 * self._silence.patience(node.url))
+        call.attempts += 1
+
+        runtime, started = self.runtime, now()
+        connection = call.in_flight = runtime.take(call.lane, node)
         try:
-            response = await connection.send(request, call.kind is Kind.STREAM)
+            await connection.send(request, connect_limit, limit)
+            await self._await_first_byte(connection, limit)
+            response_time = None if call.kind is Kind.WAIT else now() - started
+            response = await connection.response(limit, is_stream=call.kind is Kind.STREAM)
         except BaseException:
             connection.close()
             raise
         finally:
             call.in_flight = None
+
+        if "balsa-leader" in response.headers:
+            self._silence.heard(node.url, response_time)
         if call.kind is Kind.STREAM:
             call.connection = connection
         else:
             runtime.put_back(call.lane, connection)
         return response
 
-    def _error_of(self, endpoint: str, call: Call, response: httpx.Response, is_token_withheld: bool) -> BalsaError:
-        status = response.status_code
+    async def _await_first_byte(self, connection: Connection, limit: float) -> None:
+        endpoint, sent_at, waited = connection.endpoint.url, now(), 0.0
+        # The pause grows, so that a slow node gets few probes.
+        while not await connection.receive(min(self._silence.patience(endpoint) + waited / 2, limit - waited)):
+            left = sent_at + limit - now()
+            has_time_to_probe = left > 2 * self._silence.patience(endpoint)
+            is_over = left <= 0 or (has_time_to_probe and await self._silence.is_silent(endpoint, sent_at, self._probe))
+            if is_over:
+                # The response may have arrived during the probes.
+                if await connection.receive(0):
+                    return
+                raise TimeoutError
+            waited = now() - sent_at
+
+    def _error_of(self, endpoint: str, call: Call, response: Response, is_token_withheld: bool) -> BalsaError:
+        status = response.status
         if response.is_success or not response.headers.get("content-type", "").startswith("application/problem+json"):
             call.is_in_doubt |= not response.is_client_error  # a proxy may have forwarded the request
             return _errors.of_response(status, None, f"{endpoint} did not respond like a Balsa node: status {status}")
-        problem = decode(response.content)
+        problem = response.json()
         # For an expired session, the node's doubt concerns only earlier attempts, which this client knows about.
         if problem.get("code") != "session_expired":
             call.is_in_doubt |= problem.get("outcome", "unknown" if status >= 500 else "not_applied") != "not_applied"
@@ -413,9 +449,9 @@ class Transport:
             hint = "; set BALSA_CA to the file that `balsa-node ca` prints"
             with contextlib.suppress(SettingsError):
                 self.settings.load_ca(self.local.tls)  # the cluster key may have been rotated
-        return Unavailable(f"cannot connect to {endpoint}: {str(error) or type(error).__name__}{hint}")
+        return Unavailable(f"cannot connect to {endpoint}: {error}{hint}")
 
-    def _mismatch(self, endpoint: str, call: Call, response: httpx.Response) -> BalsaError | None:
+    def _mismatch(self, endpoint: str, call: Call, response: Response) -> BalsaError | None:
         """Returns the error for a response from another cluster than the client's. The first response chooses that cluster."""
         found, expected = response.headers.get("balsa-cluster"), self.settings.expected_cluster
         has_leader = "balsa-leader" in response.headers
@@ -426,7 +462,7 @@ class Transport:
             if found and has_leader:
                 self.lineage.start_with([found])
             # Only a request that was sent before the first response has named no cluster, and can be served by another one.
-            if not found or not self.lineage.current or found in self.lineage.clusters or response.status_code == 421:
+            if not found or not self.lineage.current or found in self.lineage.clusters or response.status == 421:
                 return None
             call.is_in_doubt |= not response.is_client_error
             return self.lineage.unrelated(endpoint, found)

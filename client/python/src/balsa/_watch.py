@@ -3,19 +3,16 @@
 The changes of a revision are held back until its last one has arrived, so a new connection can start at the next revision.
 """
 
-import ssl
 from collections import deque
 from dataclasses import dataclass
 
-import httpx
-
-from ._connections import Connection
 from ._errors import BalsaError, ClusterChanged, Compacted, Unavailable
+from ._http import Connection
 from ._items import Item, key_of, parse_item
 from ._json import decode
 from ._resource import Resource
 from ._runtime import Lane
-from ._transport import Call, Kind, Transport
+from ._transport import SILENCE_MAX_SECONDS, Call, Kind, Transport
 from ._waiting import now
 
 _RECONNECT_PAUSE_SECONDS = 0.2
@@ -60,9 +57,9 @@ class Stream:
                 self.disconnect()
                 await self._stopped.wait_for(self._connected_at + _RECONNECT_PAUSE_SECONDS - now())
                 await self._connect()
-            if self._connection and not self._stopped.is_set() and (chunk := await self._connection.read()):
+            if self._connection and not self._stopped.is_set() and (chunk := await self._connection.read(SILENCE_MAX_SECONDS)):
                 return self._parse(chunk)
-        except httpx.RequestError, ssl.SSLError:
+        except OSError:
             pass
         except BaseException:
             self.disconnect()
