@@ -170,3 +170,99 @@ async fn only_a_timeout_without_time_to_connect_takes_the_earlier_connection_err
         assert_eq!(retry_state.at_deadline(), (Outcome::Unknown, reported.clone()), "{earlier}, then {last}");
     }
 }
+
+/// The response to a probe of a [`Node`].
+#[derive(Clone, Copy, PartialEq, Default)]
+enum Probe {
+    #[default]
+    Leader,
+    Leaderless,
+    Silence,
+}
+
+/// A scripted node, and the requests that it has received.
+#[derive(Default)]
+struct Node {
+    delay: Duration,
+    probe: Probe,
+    reads: usize,
+    probes: usize,
+}
+
+async fn serve(mut stream: tokio::net::TcpStream, node: Arc<Mutex<Node>>) -> std::io::Result<()> {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(stream.read_u8().await?);
+    }
+
+    let (delay, probe) = match &mut *node.lock() {
+        node if head.starts_with(b"GET /livez") => {
+            node.probes += 1;
+            (if node.probe == Probe::Silence { Duration::MAX } else { Duration::ZERO }, node.probe)
+        }
+        node => {
+            node.reads += 1;
+            (node.delay, Probe::Leader)
+        }
+    };
+    tokio::time::sleep(delay).await;
+
+    let leader = if probe == Probe::Leader { "balsa-leader: 127.0.0.1:1\r\n" } else { "" };
+    let head = format!("HTTP/1.1 200 OK\r\nbalsa-revision: 1\r\nbalsa-cluster: c\r\n{leader}connection: close\r\n\r\n");
+    stream.write_all(head.as_bytes()).await
+}
+
+/// Reads from two healthy nodes, replaces them with `used` and `other`, and sends `calls` reads at once. Returns
+/// the nodes.
+async fn read_beside(used: Node, other: Node, calls: usize) -> [Node; 2] {
+    let nodes: [Arc<Mutex<Node>>; 2] = Default::default();
+    let mut addresses = Vec::new();
+    for node in nodes.clone() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        addresses.push(listener.local_addr().unwrap().to_string());
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(serve(stream, Arc::clone(&node)));
+            }
+        });
+    }
+
+    let timeout = Duration::from_secs(90);
+    let transport = Transport::new(Endpoints::new(addresses, 0), Scheme::Http, Token::None, timeout, ExactlyOnce::Session);
+    let transport = Arc::new(transport.unwrap());
+    let read = || {
+        let transport = Arc::clone(&transport);
+        async move { transport.call(&plain(Method::GET, "/v1/kv/a".to_owned(), Retry::Idempotent), timeout).await.unwrap() }
+    };
+    read().await;
+
+    *nodes[0].lock() = used;
+    *nodes[1].lock() = other;
+    let reads: tokio::task::JoinSet<_> = (0..calls).map(|_| read()).collect();
+    tokio::time::timeout(ATTEMPT_TIMEOUT_MAX - Duration::from_secs(1), reads.join_all()).await.unwrap();
+    nodes.map(|node| std::mem::take(&mut *node.lock()))
+}
+
+#[tokio::test]
+async fn a_node_that_hangs_or_has_no_leader_is_left_before_the_attempt_times_out() {
+    for probe in [Probe::Silence, Probe::Leaderless] {
+        let hung = Node { delay: Duration::MAX, probe, ..Node::default() };
+        let [used, other] = read_beside(hung, Node::default(), 20).await;
+        assert_eq!((used.reads, other.reads), (20, 20));
+    }
+}
+
+#[tokio::test]
+async fn a_slow_node_gets_few_probes_and_each_call_is_sent_once() {
+    let slow = Node { delay: Duration::from_secs(2), ..Node::default() };
+    let [used, other] = read_beside(slow, Node::default(), 20).await;
+    assert_eq!((used.reads, other.reads), (20, 0));
+    assert!(used.probes <= 10, "{} probes", used.probes);
+}
+
+#[tokio::test]
+async fn a_call_stays_if_no_other_node_has_a_leader() {
+    let slow = Node { delay: Duration::from_millis(1_500), probe: Probe::Silence, ..Node::default() };
+    let [_, other] = read_beside(slow, Node { probe: Probe::Leaderless, ..Node::default() }, 1).await;
+    assert_eq!(other.reads, 0);
+}

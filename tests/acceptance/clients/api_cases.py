@@ -6,6 +6,7 @@ BALSA_NODE names the node's binary. `api-cases.mjs` has the same cases for TypeS
 import asyncio
 import contextlib
 import os
+import random
 import subprocess
 import tempfile
 import unittest
@@ -58,6 +59,15 @@ class OneNode(unittest.TestCase):
 
     def numbered(self, prefix: str, count: int = MANY) -> list[str]:
         return self.fill([f"{prefix}{number:06}" for number in range(count)])
+
+    def test_a_single_read_returns_what_a_range_does_for_every_kind_of_value(self) -> None:
+        large = random.Random(1).randbytes(1 << 20)
+        values = [(b"", None), (b"a\nb", None), (large, None), ("é\n", "text/plain"), (b"\xff", "text/plain"), ("a", ""), (b"\xff", "")]
+        for number, (value, content_type) in enumerate([*values, ({"a": "b"}, None)]):
+            key = f"kinds/{number}"
+            self.db.put(key, value, content_type=content_type)
+            self.assertEqual(self.db.get(key), value)
+            self.assertEqual([self.db.item(key)], self.db.range(key))
 
     def test_listings_cross_pages_in_both_orders(self) -> None:
         keys = self.numbered("order/")

@@ -143,10 +143,13 @@ async def expiring_counters(lab, drivers, _):
 
 
 async def a_paused_node(lab, drivers, _):
+    """A call leaves the node long before the timeout of its attempt, which is a third of the drivers' 20 s."""
     await each(drivers, lambda driver: driver("lock", "held", ttl=8))
-    for slot in range(3):
+    for slot in [0, 1, 2, 0, 1, 2]:
+        await each(drivers, lambda driver: driver("get", "paused"))
         with lab.paused(slot):
-            await each(drivers, lambda driver, slot=slot: driver("put", "paused", value=slot, fence=driver.prefix + "held"))
+            async with asyncio.timeout(6):
+                await each(drivers, lambda driver, slot=slot: driver("put", "paused", value=slot, fence=driver.prefix + "held"))
         await lab.wait_until_ready()
     await each(drivers, lambda driver: driver("unlock", "held"))
 
@@ -340,21 +343,11 @@ async def endpoints_of_two_clusters(lab, drivers, _):
     lab.kill(1)
 
 
-async def request_rates(lab, drivers, quick):
-    """Compares each library with a bare loop of its HTTP client, without the proxies. The target is 0.8."""
-    ratios = []
-    for driver in drivers:
-        if driver.name != "rust":
-            ratio = await driver("rate", "rate", endpoint=f"https://127.0.0.1:{lab.ports[0]}", rounds=5 if quick else 30)
-            ratios.append(f"{driver.name} {ratio:.2f}")
-    return ", ".join(ratios) + " of the bare rate"
-
-
 async def run(quick, names):
     scenarios = [keys_and_transactions, leader_kills_and_lost_responses, a_paused_node, outcomes, an_outage_with_compaction]
     scenarios += [atomic_increments, expiring_counters]
     scenarios += [a_paused_client, fair_elections_and_forced_locks, a_token_file_that_changes, real_hosts, a_worker_pool]
-    scenarios += [a_recreated_cluster, a_restore, endpoints_of_two_clusters, request_rates]
+    scenarios += [a_recreated_cluster, a_restore, endpoints_of_two_clusters]
     drivers, figures = [Driver(name, DRIVERS[name]) for name in names], []
     with tempfile.TemporaryDirectory() as work:
         lab = Lab(work)

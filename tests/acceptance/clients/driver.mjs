@@ -1,8 +1,5 @@
 /** Makes the calls of the conformance suite with the TypeScript client. */
-import { readFileSync } from 'node:fs';
-import { Agent, request } from 'node:https';
 import { createInterface } from 'node:readline';
-import { json } from 'node:stream/consumers';
 import { BalsaError, NotApplied, Txn, connect } from 'balsa-client';
 
 const db = connect({ timeoutMs: 20_000 }), quick = connect({ timeoutMs: 2_000 });
@@ -54,22 +51,6 @@ const calls = {
     void db.lead(key, 1, fence => db.update(`${key}-terms`, n => (n ?? 0) + 1, { fence }).then(() => fence.lost()), { ttlMs: ttl * 1_000 });
   },
   register: async ({ key, value, ttl }) => void (await db.register(key, value, { ttlMs: ttl * 1_000 })),
-  async rate({ key, endpoint, rounds }) {
-    const own = connect(endpoint), agent = new Agent({ keepAlive: true, ca: readFileSync(process.env.BALSA_CA) });
-    const headers = { authorization: `Bearer ${readFileSync(process.env.BALSA_TOKEN_FILE, 'utf8').trim()}`, 'content-type': 'application/json' };
-    const bare = ({ method, body } = {}) => new Promise(resolve => request(`${endpoint}/v1/kv/${key}`, { method, headers, agent }, resolve).end(body)).then(json);
-    const time = async (put, get) => {
-      const started = performance.now();
-      for (let turn = 0; turn < 100; turn++) await put().then(get);
-      return performance.now() - started;
-    };
-    const ratios = [];
-    while (ratios.length < rounds) {
-      const bareMs = await time(() => bare({ method: 'PUT', body: JSON.stringify({ value: 1 }) }), () => bare());
-      ratios.push(bareMs / (await time(() => own.put(key, 1), () => own.get(key))));
-    }
-    return ratios.sort((one, other) => one - other)[rounds >> 1];
-  },
 };
 
 const outcomeOf = error => (error instanceof NotApplied ? 'not_applied' : error instanceof BalsaError ? 'unknown' : 'crashed');

@@ -4,15 +4,10 @@ import asyncio
 import concurrent.futures
 import json
 import logging
-import os
-import ssl
-import statistics
 import sys
 import time
-from pathlib import Path
 
 import balsa
-import httpx
 
 IS_ASYNC = "--asyncio" in sys.argv
 connect = balsa.connect_async if IS_ASYNC else balsa.connect
@@ -116,24 +111,6 @@ class Driver:
 
     async def register(self, key, value, ttl):
         await call(self.db.register, key, value, ttl=ttl)
-
-    async def rate(self, key, endpoint, rounds):
-        token = Path(os.environ["BALSA_TOKEN_FILE"]).read_text().strip()
-        headers = {"authorization": f"Bearer {token}"}
-        tls = ssl.create_default_context(cafile=os.environ["BALSA_CA"])
-        db, http = connect(endpoint), (httpx.AsyncClient if IS_ASYNC else httpx.Client)(verify=tls, headers=headers)
-        url = f"{endpoint}/v1/kv/{key}"
-
-        async def seconds(*calls):
-            started = time.perf_counter()
-            for request in calls * 100:
-                response = await request() if IS_ASYNC else request()
-                if isinstance(response, httpx.Response):
-                    response.raise_for_status().json()
-            return time.perf_counter() - started
-
-        bare, own = (lambda: http.put(url, json={"value": 1}), lambda: http.get(url)), (lambda: db.put(key, 1), lambda: db.get(key))
-        return statistics.median([await seconds(*bare) / await seconds(*own) for _ in range(rounds)])
 
     async def serve(self, request):
         reply = {"id": request.pop("id")}

@@ -21,6 +21,7 @@ from ._sockets import Socket, TaskSocket, ThreadSocket
 from ._waiting import Queue, call_in, now, run
 
 _IDLE_CONNECTIONS_MAX = 64
+_RECEIVE_BYTES = 256 << 10
 # The longest delay that cleaning up adds to the end of a process or an event loop.
 _EXIT_SECONDS = 2
 _all: set[weakref.ref[Runtime]] = set()
@@ -128,6 +129,7 @@ class TaskRuntime(Runtime):
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Future[Any]] = set()
         self._sockets: weakref.WeakSet[Socket] = weakref.WeakSet()
+        self._buffer = memoryview(bytearray(_RECEIVE_BYTES))
         self._lifetime = self._live()
         run(anext(self._lifetime))
 
@@ -153,7 +155,7 @@ class TaskRuntime(Runtime):
             await asyncio.wait(self._tasks, timeout=deadline - now())
 
     def _new_socket(self) -> Socket:
-        socket = TaskSocket(self._track)
+        socket = TaskSocket(self._buffer, self._track)
         self._sockets.add(socket)
         return socket
 

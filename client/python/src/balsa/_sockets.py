@@ -103,12 +103,12 @@ class ThreadSocket(Socket):
             self._socket.close()
 
 
-class TaskSocket(Socket, asyncio.Protocol):
-    def __init__(self, on_close: Callable[[asyncio.Future[None]], None]) -> None:
-        """`on_close` gets a future that completes when the descriptor is free."""
+class TaskSocket(Socket, asyncio.BufferedProtocol):
+    def __init__(self, buffer: memoryview, on_close: Callable[[asyncio.Future[None]], None]) -> None:
+        """All sockets of an event loop can share a `buffer`. `on_close` gets a future for the release of the descriptor."""
         super().__init__()
         self._loop = asyncio.get_running_loop()
-        self._on_close = on_close
+        self._buffer, self._on_close = buffer, on_close
         self._transport: asyncio.Transport | None = None
         self._lost = self._loop.create_future()
         self._error: Exception | None = None
@@ -176,8 +176,12 @@ class TaskSocket(Socket, asyncio.Protocol):
         self._adopt(transport.get_extra_info("socket"))
 
     @override
-    def data_received(self, data: bytes) -> None:
-        self._chunks.append(data)
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    @override
+    def buffer_updated(self, nbytes: int) -> None:
+        self._chunks.append(bytes(self._buffer[:nbytes]))
         if len(self._chunks) == _BUFFERED_CHUNKS_MAX and self._transport:
             self._transport.pause_reading()
         self._wake(True)

@@ -121,8 +121,10 @@ class Queue:
             self._admit()
 
     def _admit(self) -> None:
-        with contextlib.suppress(KeyError):  # nobody is waiting
-            while len(self._admitted) < self._limit:
+        while self._waiting and len(self._admitted) < self._limit:
+            try:
                 turn, _ = self._waiting.popitem(last=False)
-                self._admitted.add(turn)
-                turn.set()
+            except KeyError:  # a signal handler has admitted the last caller meanwhile
+                return
+            self._admitted.add(turn)
+            turn.set()

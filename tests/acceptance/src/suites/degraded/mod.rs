@@ -72,6 +72,8 @@ struct Figures {
     operations: usize,
     events: usize,
     peak_bytes: u64,
+    /// The number of terms that began during the faults.
+    elections: u64,
 }
 
 /// Runs the `degraded` test, and returns its figures.
@@ -93,9 +95,9 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
         let (mut pair, started) = (pair.map(|index| faults[index]), Instant::now());
         pair.sort();
         match run_pair(pair, client_threads, random.fork()).await {
-            Ok(figures @ Figures { operations, events, peak_bytes }) => {
+            Ok(figures @ Figures { operations, events, peak_bytes, elections }) => {
                 println!(
-                    "  {pair:?}, {client_threads} client threads: {operations} operations, {events} watch events, {}, {:.0?}",
+                    "  {pair:?}, {client_threads} client threads: {operations} operations, {events} watch events, {elections} elections, {}, {:.0?}",
                     mib(peak_bytes),
                     started.elapsed()
                 );
@@ -109,9 +111,10 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
         format!("{} of {pairs} pairs of faults failed with seed {seed}", pairs - passed.len())
     })?;
     Ok(format!(
-        "{links} clusters on slow links; seed {seed}, {pairs} pairs of faults, {} linearizable operations, {} watch events, no lease lost, at most {} (limit {})",
+        "{links} clusters on slow links; seed {seed}, {pairs} pairs of faults, {} linearizable operations, {} watch events, {} elections, no lease lost, at most {} (limit {})",
         thousands(passed.iter().map(|figures| figures.operations as u64).sum()),
         thousands(passed.iter().map(|figures| figures.events as u64).sum()),
+        passed.iter().map(|figures| figures.elections).sum::<u64>(),
         mib(passed.iter().map(|figures| figures.peak_bytes).max().unwrap_or(0)),
         mib(MEMORY_BYTES_MAX),
     ))
@@ -159,6 +162,7 @@ async fn run_on(cluster: &mut Cluster, pair: [Fault; 2], mut random: Random) -> 
 
     // The faults hit different nodes. With three nodes, two of three draws include the leader.
     let first = cluster.wait_for_leader(&nodes).await? + random.below(nodes.len() as u64) as usize;
+    let first_term = cluster.status(0).await?.term;
     let mut injected = Vec::new();
     for (fault, node) in pair.into_iter().zip(first..) {
         injected.push(Injected::start(cluster, fault, node % nodes.len(), revision).await?);
@@ -177,6 +181,7 @@ async fn run_on(cluster: &mut Cluster, pair: [Fault; 2], mut random: Random) -> 
     })
     .await?;
     cluster.wait_until_all_are_ready().await?;
+    let elections = cluster.status(0).await?.term - first_term;
     holders.check().await?;
     drop(holders);
     let verified = verify(cluster, clients, &binary::scratch()?, "degraded", false).await?;
@@ -189,5 +194,5 @@ async fn run_on(cluster: &mut Cluster, pair: [Fault; 2], mut random: Random) -> 
     ensure(peak_bytes <= MEMORY_BYTES_MAX, || {
         format!("a node used {}; the limit is {}", mib(peak_bytes), mib(MEMORY_BYTES_MAX))
     })?;
-    Ok(Figures { operations: verified.operations, events: verified.heard, peak_bytes })
+    Ok(Figures { operations: verified.operations, events: verified.heard, peak_bytes, elections })
 }
