@@ -168,7 +168,9 @@ impl Endpoints {
         self.update_liveness(address, |liveness| {
             liveness.heard_at = Some(now);
             if let Some(time) = response_time {
-                liveness.patience = PATIENCE_MAX.min(PATIENCE_MIN + PROBE_ROUND_TRIPS * time);
+                // One slow response, as during an election, says little about the distance.
+                let ceiling = PATIENCE_MAX.min(2 * liveness.patience);
+                liveness.patience = ceiling.min(PATIENCE_MIN + PROBE_ROUND_TRIPS * time);
             }
         });
     }

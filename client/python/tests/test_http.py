@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import http.client
 import socketserver
 import threading
 import time
@@ -9,6 +10,7 @@ import unittest
 from unittest import mock
 
 import balsa
+from balsa._silence import SilenceDetector
 
 ITEM = b'{"key":"a","value":1,"revision":1,"create_revision":1,"version":1}'
 LEADERLESS = b"HTTP/1.1 200 OK\r\nbalsa-revision: 1\r\nbalsa-cluster: c\r\n"
@@ -39,8 +41,7 @@ class Handler(socketserver.StreamRequestHandler):
         node = self.server
         with contextlib.suppress(OSError):
             while request := self.rfile.readline():
-                while self.rfile.readline().strip():
-                    pass
+                self.rfile.read(int(http.client.parse_headers(self.rfile).get("content-length", 0)))
                 if b"/livez" in request:
                     node.probes += 1
                     self.wfile.write(node.probe or b"")
@@ -105,6 +106,23 @@ class Blocking(unittest.TestCase):
         get, used, other = self.connect_to_two()
         used.delay, used.probe, other.probe = 1.5, None, LEADERLESS + SIZED
         self.assertEqual([get(), other.reads], [1, 0])
+
+    def test_one_slow_response_at_most_doubles_the_patience(self):
+        detector = SilenceDetector(["a", "b"])
+        before = detector.patience("a")
+        detector.heard("a", 0.7)
+        self.assertEqual(detector.patience("a"), 2 * before)
+
+    def test_a_large_request_stays_while_its_upload_may_delay_the_probes(self):
+        nodes = [self.enterContext(Node()), self.enterContext(Node())]
+        with balsa.connect([f"127.0.0.1:{node.server_address[1]}" for node in nodes], timeout=90) as db:
+            db.get("a")
+            other, used = sorted(nodes, key=lambda node: node.reads)
+            used.parts = [HEAD + b'content-length: 26\r\n\r\n{"session":1,"revision":1}']
+            db.put("a", 1)
+            used.delay, used.probe = 2, None
+            db.put("a", bytes(100_000))
+        self.assertEqual(other.reads, 0)
 
     def test_a_header_cannot_smuggle_another_one(self):
         with mock.patch.dict("os.environ", BALSA_FENCES="a\r\nb: c"), balsa.connect("127.0.0.1:1") as db:

@@ -4,12 +4,15 @@
 //! So the client probes the node instead, and leaves it only if it does not respond with a leader while another
 //! node does.
 
-use super::{IDENTITY_PATH, Request, Retry, Transport, plain, text, upload_time};
+use super::{IDENTITY_PATH, Request, Retry, Transport, plain, text};
 use crate::endpoints::{Liveness, PATIENCE_MIN};
 use balsa_wire::header;
 use reqwest::Method;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::time::sleep;
+
+/// A probe waits behind the request's own upload, so it starts only when even a link of this rate has sent the body.
+const SLOW_UPLOAD_BYTES_PER_SECOND: f64 = 16_000.0;
 
 /// The reaction of an attempt to a node that is found silent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,7 +27,8 @@ impl Transport {
     /// Completes when a request that has just been sent to `endpoint` should go to another node. Cancel-safe.
     pub(super) async fn silence(&self, endpoint: &str, request: &Request) {
         let sent_at = Instant::now();
-        sleep(PATIENCE_MIN + upload_time(request)).await;
+        let upload_time = Duration::from_secs_f64(request.body.len() as f64 / SLOW_UPLOAD_BYTES_PER_SECOND);
+        sleep(PATIENCE_MIN + upload_time).await;
 
         // Boxed so that this rare path does not enlarge every request's future.
         while !Box::pin(self.is_silent(endpoint, sent_at)).await {

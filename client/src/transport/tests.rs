@@ -208,13 +208,17 @@ async fn serve(mut stream: tokio::net::TcpStream, node: Arc<Mutex<Node>>) -> std
     tokio::time::sleep(delay).await;
 
     let leader = if probe == Probe::Leader { "balsa-leader: 127.0.0.1:1\r\n" } else { "" };
-    let head = format!("HTTP/1.1 200 OK\r\nbalsa-revision: 1\r\nbalsa-cluster: c\r\n{leader}connection: close\r\n\r\n");
-    stream.write_all(head.as_bytes()).await
+    let head = format!(
+        "HTTP/1.1 200 OK\r\nbalsa-revision: 1\r\nbalsa-cluster: c\r\n{leader}connection: close\r\n\r\n"
+    );
+    stream.write_all(head.as_bytes()).await?;
+    stream.shutdown().await?;
+    stream.read_to_end(&mut Vec::new()).await.map(drop)
 }
 
-/// Reads from two healthy nodes, replaces them with `used` and `other`, and sends `calls` reads at once. Returns
-/// the nodes.
-async fn read_beside(used: Node, other: Node, calls: usize) -> [Node; 2] {
+/// Reads from two healthy nodes, replaces them with `used` and `other`, and sends `calls` reads at once, each with
+/// a body of `bytes`. Returns the nodes.
+async fn read_beside(used: Node, other: Node, calls: usize, bytes: usize) -> [Node; 2] {
     let nodes: [Arc<Mutex<Node>>; 2] = Default::default();
     let mut addresses = Vec::new();
     for node in nodes.clone() {
@@ -228,11 +232,19 @@ async fn read_beside(used: Node, other: Node, calls: usize) -> [Node; 2] {
     }
 
     let timeout = Duration::from_secs(90);
-    let transport = Transport::new(Endpoints::new(addresses, 0), Scheme::Http, Token::None, timeout, ExactlyOnce::Session);
+    let transport = Transport::new(
+        Endpoints::new(addresses, 0),
+        Scheme::Http,
+        Token::None,
+        timeout,
+        ExactlyOnce::Session,
+    );
     let transport = Arc::new(transport.unwrap());
     let read = || {
         let transport = Arc::clone(&transport);
-        async move { transport.call(&plain(Method::GET, "/v1/kv/a".to_owned(), Retry::Idempotent), timeout).await.unwrap() }
+        let request = plain(Method::POST, "/v1/txn".to_owned(), Retry::Idempotent);
+        let request = Request { body: vec![b' '; bytes].into(), ..request };
+        async move { transport.call(&request, timeout).await.unwrap() }
     };
     read().await;
 
@@ -247,7 +259,7 @@ async fn read_beside(used: Node, other: Node, calls: usize) -> [Node; 2] {
 async fn a_node_that_hangs_or_has_no_leader_is_left_before_the_attempt_times_out() {
     for probe in [Probe::Silence, Probe::Leaderless] {
         let hung = Node { delay: Duration::MAX, probe, ..Node::default() };
-        let [used, other] = read_beside(hung, Node::default(), 20).await;
+        let [used, other] = read_beside(hung, Node::default(), 20, 0).await;
         assert_eq!((used.reads, other.reads), (20, 20));
     }
 }
@@ -255,7 +267,7 @@ async fn a_node_that_hangs_or_has_no_leader_is_left_before_the_attempt_times_out
 #[tokio::test]
 async fn a_slow_node_gets_few_probes_and_each_call_is_sent_once() {
     let slow = Node { delay: Duration::from_secs(2), ..Node::default() };
-    let [used, other] = read_beside(slow, Node::default(), 20).await;
+    let [used, other] = read_beside(slow, Node::default(), 20, 0).await;
     assert_eq!((used.reads, other.reads), (20, 0));
     assert!(used.probes <= 10, "{} probes", used.probes);
 }
@@ -263,6 +275,13 @@ async fn a_slow_node_gets_few_probes_and_each_call_is_sent_once() {
 #[tokio::test]
 async fn a_call_stays_if_no_other_node_has_a_leader() {
     let slow = Node { delay: Duration::from_millis(1_500), probe: Probe::Silence, ..Node::default() };
-    let [_, other] = read_beside(slow, Node { probe: Probe::Leaderless, ..Node::default() }, 1).await;
+    let [_, other] = read_beside(slow, Node { probe: Probe::Leaderless, ..Node::default() }, 1, 0).await;
     assert_eq!(other.reads, 0);
+}
+
+#[tokio::test]
+async fn a_large_request_stays_while_its_upload_may_delay_the_probes() {
+    let congested = Node { delay: Duration::from_secs(2), probe: Probe::Silence, ..Node::default() };
+    let [used, other] = read_beside(congested, Node::default(), 1, 100_000).await;
+    assert_eq!((used.reads, other.reads), (1, 0));
 }

@@ -12,7 +12,7 @@ import { Resource } from './resource.js';
 import { Retries } from './retries.js';
 import { Sharing } from './sharing.js';
 import { Moment, sharedController, sleep } from './time.js';
-import { type Transport, post } from './transport.js';
+import { type Transport, idempotencyKey, post } from './transport.js';
 
 export const RENEWALS_PER_TTL = 3;
 /** The part of the time to live that is relied on. The rest allows for late timers and for clocks that drift. */
@@ -130,7 +130,8 @@ export class Lease extends Resource {
     this.markLost();
     for (const user of this.#users) await user.close();
     try {
-      if (this.id) await this.transport.cleanUp('DELETE', `/v1/leases/${this.id}`, Math.max(this.leftMs, 1_000));
+      const timeoutMs = Math.max(this.leftMs, 1_000);
+      if (this.id) await this.transport.cleanUp('DELETE', `/v1/leases/${this.id}`, timeoutMs, { headers: idempotencyKey() });
     } catch (error) {
       if (!(error instanceof LeaseLost) && !this.#retries.isFailing)
         process.emitWarning(`lease ${this.id} was not revoked, and will expire instead: ${String(error)}`);

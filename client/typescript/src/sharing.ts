@@ -9,7 +9,7 @@ import { hostname } from 'node:os';
 import { Conflict, hasCode } from './errors.js';
 import { type WireItem, pathOf } from './items.js';
 import { Queues } from './queue.js';
-import type { Transport } from './transport.js';
+import { type Transport, idempotencyKey } from './transport.js';
 
 /** A lock that is held or requested with a shared lease. */
 export interface Claim {
@@ -60,7 +60,7 @@ export class Sharing {
   }
 
   async release(name: string, token: number, timeoutMs: number): Promise<void> {
-    await this.transport.cleanUp('DELETE', pathOf('locks', name), timeoutMs, { query: { token } });
+    await this.transport.cleanUp('DELETE', pathOf('locks', name), timeoutMs, { query: { token }, headers: idempotencyKey() });
   }
 
   /** Deletes a key, unless it has another lease by now, or is registered again. */

@@ -9,6 +9,8 @@ const PATIENCE_MIN_MS = 200;
 const PATIENCE_MAX_MS = 3_000;
 /** A probe needs up to this many round trips, for a new connection with TLS. */
 const ROUND_TRIPS = 4;
+/** A probe waits behind the request's own upload, so it starts only when even a link of this rate has sent the body. */
+const SLOW_UPLOAD_BYTES_PER_MS = 16;
 
 /** Returns whether an endpoint responds within a time as a node that can serve the client. */
 type Probe = (endpoint: string, limitMs: number) => Promise<boolean>;
@@ -34,11 +36,14 @@ export class SilenceDetector {
   heard(endpoint: string, responseMs?: number): void {
     const node = this.#nodes.get(endpoint)!;
     node.heardAt = performance.now();
-    if (responseMs !== undefined) node.patienceMs = Math.min(PATIENCE_MIN_MS + ROUND_TRIPS * responseMs, PATIENCE_MAX_MS);
+    if (responseMs === undefined) return;
+
+    // One slow response, as during an election, says little about the distance.
+    node.patienceMs = Math.min(PATIENCE_MIN_MS + ROUND_TRIPS * responseMs, 2 * node.patienceMs, PATIENCE_MAX_MS);
   }
 
   /** Calls `leave` if a request that is now sent to an endpoint should go to another one. Returns a function that ends the watch. */
-  watch(endpoint: string, uploadMs: number, leave: () => void): () => void {
+  watch(endpoint: string, bodyBytes: number, leave: () => void): () => void {
     if (this.#nodes.size < 2) return () => {};
 
     const node = this.#nodes.get(endpoint)!;
@@ -53,7 +58,7 @@ export class SilenceDetector {
       if (isSilent) leave();
       else timer = setTimeout(() => void check(), node.patienceMs + (performance.now() - sentAt) / 2);
     };
-    let timer = setTimeout(() => void check(), node.patienceMs + uploadMs);
+    let timer = setTimeout(() => void check(), node.patienceMs + bodyBytes / SLOW_UPLOAD_BYTES_PER_MS);
 
     return () => {
       isWatching = false;

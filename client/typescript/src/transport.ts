@@ -250,8 +250,8 @@ export class Transport {
         ? (this.#idleSessions.pop() ?? (await unlessAborted(this.#openSession(), call.signal)))
         : (this.#session ?? (await unlessAborted(this.#openSharedSession(), call.signal)));
     if (!session) {
-      const key = randomUUID();
-      return this.#retry(call, Math.min(deadline, performance.now() + KEY_MEMORY_MS), () => ({ 'idempotency-key': key }));
+      const key = idempotencyKey();
+      return this.#retry(call, Math.min(deadline, performance.now() + KEY_MEMORY_MS), () => key);
     }
     const sequence = session.begin();
     let isUsable = true;
@@ -382,7 +382,7 @@ export class Transport {
     const timeOut = () => controller.abort(new Error('timed out'));
     const timer = setTimeout(timeOut, limit);
     const sentAt = performance.now();
-    const endWatch = this.#silence.watch(endpoint, (call.body?.length ?? 0) / UPLOAD_BYTES_PER_MS, timeOut);
+    const endWatch = this.#silence.watch(endpoint, call.body?.length ?? 0, timeOut);
     let response: IncomingMessage,
       data: unknown,
       text = '',
@@ -453,6 +453,11 @@ export class Transport {
     const kind = hasLeader ? ClusterChanged : Unavailable;
     return new kind(`${endpoint} belongs to cluster ${found}, not ${expected}; after a restore, run \`balsa context accept\``);
   }
+}
+
+/** Returns a header that makes a write safe to repeat. A node whose leader has failed then sends it to the next one. */
+export function idempotencyKey(): Record<string, string> {
+  return { 'idempotency-key': randomUUID() };
 }
 
 function failure(

@@ -6,7 +6,7 @@ import { test } from 'node:test';
 import { setTimeout } from 'node:timers/promises';
 import { connect } from 'balsa-client';
 
-const ITEM = JSON.stringify({ key: 'a', value: 1, revision: 1, create_revision: 1, version: 1 });
+const ITEM = JSON.stringify({ key: 'a', value: 1, revision: 1, create_revision: 1, version: 1, session: 1 });
 
 /** Starts a node that delays its reads, and whose probes get a response with a leader, one without, or none. */
 async function startNode(t) {
@@ -56,4 +56,12 @@ test('a call stays if no other node has a leader', async t => {
   Object.assign(used, { delayMs: 1_500, probe: 'none' });
   other.probe = 'leaderless';
   assert.deepEqual([await db.get('a'), other.reads], [1, 0]);
+});
+
+test('a large request stays while its upload may delay the probes', async t => {
+  const [db, used, other] = await connectToTwo(t);
+  await db.put('a', 1);
+  Object.assign(used, { delayMs: 2_000, probe: 'none' });
+  await db.put('a', new Uint8Array(100_000));
+  assert.equal(other.reads, 0);
 });

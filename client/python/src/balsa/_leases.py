@@ -12,7 +12,7 @@ from ._resource import Resource, log
 from ._retries import Retries
 from ._runtime import Lane
 from ._sharing import Sharing
-from ._transport import Call, Kind, Transport, post
+from ._transport import Call, Kind, Transport, idempotency_key, post
 from ._waiting import now, run
 
 RENEWALS_PER_TTL = 3
@@ -170,7 +170,7 @@ class Lease(Resource):
 
     async def _revoke(self, transport: Transport, timeout: float) -> None:
         try:
-            await transport.clean_up("DELETE", f"/v1/leases/{self.id}", timeout)
+            await transport.clean_up("DELETE", f"/v1/leases/{self.id}", timeout, headers=idempotency_key())
         except LeaseLost:
             pass
         except BalsaError as error:

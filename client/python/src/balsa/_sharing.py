@@ -13,7 +13,7 @@ from typing import Any, Protocol
 from ._errors import BalsaError, Conflict, NotApplied
 from ._items import path
 from ._resource import Resource
-from ._transport import Transport
+from ._transport import Transport, idempotency_key
 from ._waiting import Queue, now
 
 
@@ -67,7 +67,7 @@ class Sharing:
             await self.release(name, token, deadline - now())
 
     async def release(self, name: str, token: int, timeout: float) -> None:
-        await self._transport.clean_up("DELETE", path("locks", name), timeout, {"token": token})
+        await self._transport.clean_up("DELETE", path("locks", name), timeout, {"token": token}, idempotency_key())
 
     async def delete_abandoned(self, key: str, timeout: float) -> None:
         """Deletes a key, unless it has another lease by now, or is registered again."""

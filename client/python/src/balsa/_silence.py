@@ -13,6 +13,8 @@ from ._waiting import now
 _PATIENCE_MIN_SECONDS, _PATIENCE_MAX_SECONDS = 0.2, 3
 # A probe needs up to this many round trips, for a new connection with TLS.
 _ROUND_TRIPS = 4
+#: A probe waits behind the request's own upload, so it starts only when even a link of this rate has sent the body.
+SLOW_UPLOAD_BYTES_PER_SECOND = 16_000
 
 
 @dataclass(slots=True)
@@ -38,7 +40,13 @@ class SilenceDetector:
         node = self._nodes[endpoint]
         node.heard_at = now()
         if response_time is not None:
-            node.patience = min(_PATIENCE_MIN_SECONDS + _ROUND_TRIPS * response_time, _PATIENCE_MAX_SECONDS)
+            # One slow response, as during an election, says little about the distance.
+            node.patience = min(_patience_for(response_time), 2 * node.patience)
+
+    def probed(self, endpoint: str, response_time: float) -> None:
+        """Records the response to a probe, which a node gives without waiting for anything."""
+        node = self._nodes[endpoint]
+        node.heard_at, node.patience = now(), _patience_for(response_time)
 
     async def is_silent(self, endpoint: str, since: float, probe: Callable[[str, float], Awaitable[bool]]) -> bool:
         """Returns whether a call should leave the node that it was sent to at the time `since`."""
@@ -63,10 +71,14 @@ class SilenceDetector:
         node, started = self._nodes[endpoint], now()
         self._probes_until = started + 2 * node.patience
         if await probe(endpoint, node.patience):
-            self.heard(endpoint, now() - started)
+            self.probed(endpoint, now() - started)
             return True
 
         # The node may only be distant, so it gets more time until it has responded.
         if now() - started >= node.patience:
             node.patience = min(2 * node.patience, _PATIENCE_MAX_SECONDS)
         return False
+
+
+def _patience_for(response_time: float) -> float:
+    return min(_PATIENCE_MIN_SECONDS + _ROUND_TRIPS * response_time, _PATIENCE_MAX_SECONDS)

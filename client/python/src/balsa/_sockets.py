@@ -163,7 +163,7 @@ class TaskSocket(Socket, asyncio.BufferedProtocol):
     @override
     def close(self) -> None:
         if self._transport and not self._lost.done():
-            call_in(self._loop, self._transport.abort)
+            call_in(self._loop, self._abort)
             self._on_close(self._lost)
 
     @override
@@ -201,6 +201,13 @@ class TaskSocket(Socket, asyncio.BufferedProtocol):
     def resume_writing(self) -> None:
         self._is_full = False
         self._wake(True)
+
+    def _abort(self) -> None:
+        if self._transport and not self._lost.done():
+            # uvloop may have scheduled a read of the TLS layer, which would fail on the closed socket.
+            with contextlib.suppress(RuntimeError):  # closed by the peer
+                self._transport.pause_reading()
+            self._transport.abort()
 
     async def _wait(self, timeout: float) -> bool:
         """Waits for an event of the connection, and returns whether there was one."""

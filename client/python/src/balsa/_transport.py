@@ -27,7 +27,7 @@ from ._process import process_id
 from ._runtime import Lane, Runtime, TaskRuntime, ThreadRuntime
 from ._session import Session
 from ._settings import Settings
-from ._silence import SilenceDetector
+from ._silence import SLOW_UPLOAD_BYTES_PER_SECOND, SilenceDetector
 from ._waiting import Event, Queue, now
 
 _BACKOFF_MAX_SECONDS = 0.5
@@ -76,6 +76,11 @@ class Call:
         """Makes the current attempt fail. Any thread may do this."""
         if connection := self.in_flight:
             connection.interrupt()
+
+
+def idempotency_key() -> dict[str, str]:
+    """Returns a header that makes a write safe to repeat. A node whose leader has failed then sends it to the next one."""
+    return {"idempotency-key": secrets.token_hex(16)}
 
 
 def post(kind: Kind, path: str, data: Any) -> Call:
@@ -249,7 +254,7 @@ class Transport:
             await connection.send(encode_request(node, "GET", "/livez", {}, {}, b""), limit, limit)
             response = await connection.response(limit)
             if response.is_success and (identity := identity_of(response.headers)):
-                self._silence.heard(endpoint, now() - started)
+                self._silence.probed(endpoint, now() - started)
                 return identity
         return None
 
@@ -264,7 +269,7 @@ class Transport:
         session = await (self._borrow_session if call.kind is Kind.WAIT else self._shared_session)(local, deadline)
         if session is None:
             call.headers.pop("balsa-session", None)
-            call.headers["idempotency-key"] = secrets.token_hex(16)
+            call.headers |= idempotency_key()
             return await self._retry(call, min(deadline, now() + _KEY_MEMORY_SECONDS), None)
         sequence, is_usable = session.begin(), True
         try:
@@ -400,7 +405,7 @@ class Transport:
         connection = call.in_flight = runtime.take(call.lane, node)
         try:
             await connection.send(request, connect_limit, limit)
-            await self._await_first_byte(connection, limit)
+            await self._await_first_byte(connection, len(call.body) / SLOW_UPLOAD_BYTES_PER_SECOND, limit)
             response_time = None if call.kind is Kind.WAIT else now() - started
             response = await connection.response(limit, is_stream=call.kind is Kind.STREAM)
         except BaseException:
@@ -417,10 +422,10 @@ class Transport:
             runtime.put_back(call.lane, connection)
         return response
 
-    async def _await_first_byte(self, connection: Connection, limit: float) -> None:
+    async def _await_first_byte(self, connection: Connection, upload_time: float, limit: float) -> None:
         endpoint, sent_at, waited = connection.endpoint.url, now(), 0.0
         # The pause grows, so that a slow node gets few probes.
-        while not await connection.receive(min(self._silence.patience(endpoint) + waited / 2, limit - waited)):
+        while not await connection.receive(min(self._silence.patience(endpoint) + (waited / 2 or upload_time), limit - waited)):
             left = sent_at + limit - now()
             has_time_to_probe = left > 2 * self._silence.patience(endpoint)
             is_over = left <= 0 or (has_time_to_probe and await self._silence.is_silent(endpoint, sent_at, self._probe))

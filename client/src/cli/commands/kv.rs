@@ -98,12 +98,12 @@ pub(super) async fn delete(client: &Client, output: &Output, args: DeleteArgs) -
 
     let is_plain = args.if_revision.is_none() && !args.if_exists && !args.prev && args.fence.is_none();
     let mut rest = &args.keys[..];
-    while let Some(first) = rest.first() {
+    while !rest.is_empty() {
         let batch = &rest[..if is_plain { batch_length(rest) } else { 1 }];
-        if batch.len() > 1 {
-            delete_batch(client, output, batch).await?;
-        } else {
-            delete_one(client, output, first, &args).await?;
+        if batch.len() == 1 || !delete_batch(client, output, batch).await? {
+            for key in batch {
+                delete_one(client, output, key, &args).await?;
+            }
         }
         rest = &rest[batch.len()..];
     }
@@ -118,14 +118,26 @@ fn batch_length(keys: &[String]) -> usize {
     fitting.take_while(|key| mistake_if_absent(key).is_none() && seen.insert(*key)).count().max(1)
 }
 
-async fn delete_batch(client: &Client, output: &Output, keys: &[String]) -> Result<(), CliError> {
-    let done = keys.iter().fold(client.txn(), |txn, key| txn.delete(key)).await?;
+/// Returns `false` if the cluster has rejected the transaction. Single deletes then find the key that is the cause.
+async fn delete_batch(client: &Client, output: &Output, keys: &[String]) -> Result<bool, CliError> {
+    let done = match keys.iter().fold(client.txn(), |txn, key| txn.delete(key)).await {
+        Err(error)
+            if error
+                .cause()
+                .problem()
+                .is_some_and(|problem| matches!(problem.status, 400 | 403 | 413 | 414)) =>
+        {
+            return Ok(false);
+        }
+        result => result?,
+    };
+
     for result in done.results {
         if let OpResult::Delete(Deleted { key, deleted }) = result {
             output.deleted(&DeleteAnswer { key, deleted, revision: done.revision, prev: None });
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 async fn delete_one(client: &Client, output: &Output, key: &str, args: &DeleteArgs) -> Result<(), CliError> {
