@@ -83,7 +83,7 @@ async fn a_prefix_with_a_start_gives_the_next_page() -> Outcome<()> {
 #[tokio::test]
 async fn a_bad_key_among_several_to_delete_gets_its_own_error() -> Outcome<()> {
     let script = r#"put a 1; put b 1
-        $balsa delete a "$(printf %09999d 0)" b 2>&1 | grep -o key_too_long; $balsa range '' --keys"#;
+        ! $balsa delete a "$(printf %09999d 0)" b >said 2>&1; grep -o key_too_long said; $balsa range --start a --keys"#;
     assert_eq!(run(script).await?, "key_too_long\nb\n");
     Ok(())
 }

@@ -58,6 +58,7 @@ fn a_read_follows_a_new_leader_at_once() {
     let body = balsa_raft::Body::Heartbeat { commit: Index(0), context: 0 };
     let heartbeat = balsa_raft::Message { from: OTHER, to: config().id, term: TERM.next(), body };
     engine.handle(0, Event::Message { from: OTHER, message: PeerMessage::Raft(heartbeat) });
+    engine.finish(); // notices the new leader, which the next batch of events asks
     for effect in engine.finish() {
         if let Effect::Send { to: OTHER, message: PeerMessage::ReadIndex { id, .. } } = effect {
             replies(&mut engine, OTHER, id, Some(0));
