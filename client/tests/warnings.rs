@@ -20,6 +20,8 @@ const EXPECTED: &[(&str, usize, &str)] = &[
         3,
         "a start from the cache, a failure after a change, and an unwritable cache",
     ),
+    ("src/cli/commands/exec/rolling.rs", 1, "a failure after a change"),
+    ("src/cli/commands/exec/rolling/member.rs", 1, "the rollout has stopped"),
     ("src/cli/commands/export.rs", 1, "a replaced file has lost its owner or its links"),
     ("src/cli/commands/lock_holder.rs", 1, "the lock was lost after the command"),
     ("src/cli/commands/login.rs", 2, "the issuer cannot revoke or renew a token"),

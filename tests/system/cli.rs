@@ -13,6 +13,7 @@ mod prefixes;
 mod privacy;
 mod replaced_cluster;
 mod repository;
+mod rollout;
 mod services;
 mod shell;
 mod space;

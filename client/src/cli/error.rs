@@ -109,6 +109,11 @@ impl CliError {
         }
     }
 
+    /// Returns whether a node has rejected the caller's credentials, or its permissions.
+    pub(super) fn is_denial(&self) -> bool {
+        self.problem().is_some_and(|problem| matches!(problem.status, 401 | 403))
+    }
+
     /// Returns the problem document if the error came from a node.
     pub(super) fn problem(&self) -> Option<Cow<'_, Problem>> {
         let sent = match self {

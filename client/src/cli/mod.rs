@@ -84,6 +84,7 @@ pub async fn run(args: Args) -> ExitCode {
     let needs_no_response = args.command.needs_no_response() && args.output == args::Format::Text;
     let is_interactive = args.command.is_interactive();
     let is_status = matches!(args.command, Command::Status(_));
+    let past_read = args.command.past_read();
     let endpoints = args.endpoints.clone();
     let result = with_slow_notice(&output, is_interactive, &endpoints, commands::run(args, &output)).await;
     connection::login::finish_renewal().await;
@@ -104,6 +105,11 @@ pub async fn run(args: Args) -> ExitCode {
         Err(error @ CliError::OutputClosed) => error.exit_code(),
         Err(error) => {
             report_error(&output, &error, &endpoints, is_status).await;
+            if let Some((name, moment)) = past_read
+                && error.problem().is_some_and(|problem| problem.oldest_revision.is_some())
+            {
+                commands::suggest_backup(&output, &endpoints, &name, moment).await;
+            }
             error.exit_code()
         }
     })

@@ -1,4 +1,4 @@
-"""A web service that knows nothing of Balsa. It takes its greeting from the environment."""
+"""A web service that knows nothing of Balsa. It takes its settings from the environment."""
 
 import os
 import signal
@@ -8,12 +8,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 PORT = int(sys.argv[1])
 BODY = f"{os.environ['GREETING']} from {PORT}\n".encode()
+MAX_AGE = int(os.environ.get("MAX_AGE", "0"))
 
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.send_response(200)
         self.send_header("Content-Length", str(len(BODY)))
+        self.send_header("Cache-Control", f"max-age={MAX_AGE}")
         self.end_headers()
         self.wfile.write(BODY)
 

@@ -85,6 +85,7 @@ const COMMANDS: &[(&str, &str, Kind)] = &[
     ("role list", "", Read),
     ("role put", r#"role"$n" --allow "$p=write""#, Write),
     ("role remove-member", r#""$n" "$n""#, Write),
+    ("rollout", r#""rollouts/$p""#, Read),
     ("status", "--check", Read),
     ("sync", r#""$p" synced"$n" --once"#, Read),
     ("token delete", r#"--name "$n""#, Write),
@@ -157,6 +158,7 @@ async fn prepare(store: &Store, at: usize) -> Outcome<String> {
         "locks" | "unlock" => {
             format!(r#"curl -sf "$BALSA_ENDPOINTS/v1/locks/{key}" -d '{{"lease": {lease}}}'"#)
         }
+        "rollout" => format!("$balsa put rollouts/p{at}/state '{{\"prefixes\": [\"p{at}/\"]}}'"),
         "token delete" => format!("$balsa token new {name}"),
         command if command.starts_with("role") => format!("$balsa role put {name} --member {name}"),
         _ => String::new(),

@@ -1,7 +1,8 @@
 //! Configuration repositories: directories, overlays, excluded keys and reviewed revisions.
 
+use super::supervisor::PRELUDE;
 use super::values::Store;
-use balsa_harness::failure::Outcome;
+use balsa_harness::failure::{Context, Outcome};
 
 /// Runs a script in which `fails TEXT ARGUMENT…` expects an error with that text. Returns its output and its
 /// messages.
@@ -157,5 +158,59 @@ async fn a_key_below_an_empty_section_reaches_the_file() -> Outcome<()> {
         $balsa put s/limits/memory 1 >&2; $balsa put s/labels/team a >&2
         $balsa sync s/ out.yaml --nested --once; cat out.yaml"#;
     assert_eq!(scenario(script).await?.0, "labels:\n  team: a\nlimits:\n  memory: 1\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_commit_reverts_no_change_until_the_file_agrees_or_it_is_allowed() -> Outcome<()> {
+    let script = r#"exec 3>&1 >&2; apply() { $balsa apply s/ s.yaml --commit "$@"; }
+        rejected() { fails "$1" apply s/ s.yaml --commit next; }
+        echo '{flag: 50, a: 1, b: 1, c: 1}' >s.yaml; apply c1
+        sed -i.bak 's/a: 1/a: 2/' s.yaml
+
+        $balsa put s/flag 0; rejected 'since commit c1: `s/flag` by anonymous'; $balsa get s/a >&3
+        $balsa put s/flag 50; apply c2
+        $balsa delete s/b; rejected '`s/b` by'; apply c3 --allow overwrite
+        $balsa put s/closed true; rejected '`s/closed` by'
+        sed -i.bak 's/}/, closed: true}/' s.yaml; apply c4
+        sed -i.bak 's/true/false/' s.yaml; revision=$(apply c5 | sed -n 's/.*revision //p')
+        $balsa history s/closed | grep -o 'commit c.' >&3; $balsa -o json history --prefix s/ | grep -o '"commit":"c."' >&3
+
+        $balsa undo --revision $revision; rejected 'commits/s/HEAD'; apply c6 --allow overwrite
+        sed -i.bak 's/}/, new: 1}/' s.yaml; $balsa compact $($balsa put other 1 | cut -d' ' -f2); apply c7
+        $balsa delete s/c; $balsa compact $($balsa put other 2 | cut -d' ' -f2); rejected '`s/c` by'
+        fails 'outside the prefix' apply commits/ s.yaml --commit c8"#;
+    let history = ["c5", "c3", "c2", "c1"].map(|commit| format!("\"commit\":\"{commit}\"\n")).concat();
+    assert_eq!(scenario(script).await?.0, format!("1\ncommit c5\n{history}"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_number_or_a_boolean_does_not_become_text_by_mistake() -> Outcome<()> {
+    let script = r#"echo '{limit: 50, db: {tls: true, ports: [1]}, name: a}' >s.yaml; $balsa apply s/ s.yaml >&2
+        for typo in 's/50/5O/ s/limit' 's/50/"50"/ s/limit' 's/true/ture/ s/db/tls' 's/1]/l]/ s/db/ports/0'; do
+            sed "${typo% *}" s.yaml >typo.yaml
+            for command in apply import; do fails "text in \`${typo#* }\`" $command s/ typo.yaml; done
+        done
+        echo limit=5O >s.env; fails becomes-text import s/ s.env
+        sed 's/50/null/; s/name: a/name: 1/' s.yaml >other.yaml; $balsa apply s/ other.yaml >&2
+        $balsa apply s/ typo.yaml --allow becomes-text >&2; $balsa get s/db"#;
+    assert_eq!(scenario(script).await?.0, "{\"tls\":true,\"ports\":[\"l\"]}\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_compacted_folder_comes_back_exactly_by_the_printed_command() -> Outcome<()> {
+    let backups = tempfile::tempdir().context("create a directory")?;
+    let destination = format!("--backup-to={}", backups.path().display());
+    let store = Store::start(&[&destination, "--backup-interval-ms=1s"]).await?;
+    let script = r#"exec 3>&1 >&2; for key in a b c; do $balsa put s/$key 1; done
+        $balsa put s/a 2; $balsa delete s/b; $balsa put s/newer 1
+        await '$balsa export s/ --from $backups --at 6'; $balsa compact 6
+
+        await '{ $balsa undo --prefix s/ --to 3 || true; } 2>&1 | grep "run: balsa export" >hint'
+        eval "$balsa $(sed 's/.*run: balsa //' hint)"; $balsa apply s/ keys.jsonl; $balsa export s/ --format env >&3"#;
+    let script = format!("{PRELUDE}\nbackups=$1\n{script}");
+    assert_eq!(store.sh(&script, &backups.path().to_string_lossy()).await?.0, "a=1\nb=1\nc=1\n");
     Ok(())
 }

@@ -10,7 +10,7 @@ pub(super) fn check(matches: &ArgMatches) -> Result<(), String> {
     let is_typed = |id: &&str| arguments.value_source(id) == Some(ValueSource::CommandLine);
 
     let (flags, condition): (&[&str], &str) = match command {
-        "exec" if !is_typed(&"restart") => (
+        "exec" if !is_typed(&"restart") && !is_typed(&"rollout") => (
             &["kill_after", "kill_mode", "stop_signal"],
             "without --restart, because signals then go straight to the command",
         ),

@@ -25,7 +25,7 @@ pub(in crate::cli) const GROUPS: [(&str, &[&str]); 9] = [
         ],
     ),
     ("Configuration files", &["apply", "diff", "sync", "export", "import"]),
-    ("Running services", &["exec", "register"]),
+    ("Running services", &["exec", "rollout", "register"]),
     ("History", &["history", "undo", "compact"]),
     ("Locks and leases", &["lock", "locks", "unlock", "elect", "lease"]),
     ("Connection and access", &["context", "login", "logout", "whoami", "principals", "role", "token"]),

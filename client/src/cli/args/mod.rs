@@ -32,12 +32,14 @@ pub(super) use load::{BenchArgs, FailoverArgs, LoadArgs};
 pub(super) use prefix_rules::PrefixCommand;
 pub(super) use reload::RELOAD_SIGNALS;
 pub(super) use service::ANY_PREFIX;
-pub(super) use service::{ExecArgs, KillMode, RegisterArgs, ServiceArgs};
+pub(super) use service::{ExecArgs, KillMode, RegisterArgs, RolloutArgs, ServiceArgs};
 pub(super) use tree::{
     ApplyArgs, DiffArgs, ExportArgs, FileFormat, Hazard, HistoryArgs, ImportArgs, LsArgs, SourceArgs,
     SyncArgs, UndoArgs, WaitArgs,
 };
 
+use balsa_wire::revisions::Revisions;
+use balsa_wire::time::Moment;
 use balsa_wire::zone::TypedMoment;
 use clap::{Arg, Parser, Subcommand, ValueEnum};
 use duration::duration;
@@ -194,6 +196,25 @@ impl Command {
             | Command::Unlock { .. } => true,
             _ => false,
         }
+    }
+
+    /// Returns the key or prefix that the command reads from the history, and the moment.
+    pub(super) fn past_read(&self) -> Option<(String, Moment)> {
+        let (name, moment) = match self {
+            Command::Get(args) => (args.keys.first().cloned(), args.revision),
+            Command::Range(args) => (args.prefix.clone().or(args.prefix_option.clone()), args.revision),
+            Command::Ls(args) => (args.prefix.clone(), args.revision),
+            Command::Export(args) if args.from.is_none() => (Some(args.prefix.clone()), args.revision),
+            Command::Diff(args) => (Some(args.a.clone()), args.revision),
+            Command::Undo(args) => {
+                let first =
+                    args.revision.iter().flat_map(Revisions::ranges).map(|range| *range.start()).min();
+                let before = first.map(|first| Moment::Revision(first.saturating_sub(1)));
+                (args.key.clone().or(args.prefix.clone()), args.to.map(|to| to.utc).or(before))
+            }
+            _ => return None,
+        };
+        Some((name.unwrap_or_default(), moment?))
     }
 
     /// Returns whether the command normally finishes at once, so that a delay is worth a notice on the
@@ -457,11 +478,22 @@ changes. Without a command it leads until it is interrupted. If the leadership i
 Examples:
   balsa exec shop/ -- ./server
   balsa exec shop/base/ shop/prod/ --restart --cache shop.cache -- ./server
+  balsa exec shop/ --rollout rollouts/shop/ \\
+    --check 'curl -fs localhost:8080/health' -- ./server
 
 The key db/host becomes DB_HOST, and overrides an inherited variable. All
 prefixes are read at one revision. If one has no key, or a key cannot be passed,
 the command does not start. Once it runs, its exit code is that of `balsa exec`.")]
     Exec(ExecArgs),
+    /// Show how far a change has come among the instances of `exec --rollout`
+    #[command(after_help = "\
+Examples:
+  balsa rollout rollouts/shop/
+  balsa apply shop/ shop.yaml && balsa rollout rollouts/shop/ --wait 10m
+
+The exit code is 1 if the rollout has stopped, and 3 if it has not ended within
+--wait.")]
+    Rollout(RolloutArgs),
     /// Run a command, and keep a key while it is healthy
     #[command(after_help = "\
 Examples:

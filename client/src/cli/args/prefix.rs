@@ -60,7 +60,8 @@ fn allow_flag(has_rules: bool) -> &'static str {
 }
 
 fn prefix_hazards(command: &str, matches: &ArgMatches) -> Vec<(Hazard, String)> {
-    let mut prefixes = ["prefix", "prefixes", "prefix_option"].map(|id| texts(matches, id)).concat();
+    let mut prefixes =
+        ["prefix", "prefixes", "prefix_option", "rollout"].map(|id| texts(matches, id)).concat();
     match command {
         "sync" if matches.get_flag("raw") => prefixes.clear(),
         "watch" if matches.get_flag("recursive") => prefixes.extend(texts(matches, "key")),

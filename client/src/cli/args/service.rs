@@ -1,4 +1,4 @@
-//! Arguments of the commands that run a service: `exec` and `register`.
+//! Arguments of the commands that run a service: `exec`, `rollout` and `register`.
 
 use super::duration::{duration, lock_wait, wait};
 use super::prefix;
@@ -32,6 +32,15 @@ pub struct ExecArgs {
     /// Delay each restart by a random time up to this, so that a fleet does not restart at once
     #[arg(long, default_value = "10s", value_parser = wait, value_name = "TIME", requires = "restart")]
     pub splay: Duration,
+    /// Like --restart, but take turns with all instances that name this folder, and stop at the first failure
+    #[arg(long, value_name = "FOLDER", conflicts_with = "splay")]
+    pub rollout: Option<String>,
+    /// Shell command that succeeds once the restarted command works; it gets the same variables
+    #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new(), requires = "rollout")]
+    pub check: Option<String>,
+    /// How long the restarted command has to pass --check or, without one, has to keep running
+    #[arg(long, default_value = "30s", value_parser = duration, value_name = "TIME", requires = "rollout")]
+    pub probation: Duration,
     /// Let this prefix be empty, as for an optional overlay; without a value, any of them
     #[arg(long, value_name = "PREFIX", num_args = 0..=1, default_missing_value = ANY_PREFIX)]
     pub allow_empty: Vec<String>,
@@ -47,6 +56,17 @@ pub struct ExecArgs {
     /// The command
     #[command(flatten)]
     pub service: ServiceArgs,
+}
+
+/// Arguments of `balsa rollout`.
+#[derive(Clone, Debug, ClapArgs)]
+pub struct RolloutArgs {
+    /// Folder that the instances name in `balsa exec --rollout`
+    #[arg(value_name = "FOLDER")]
+    pub prefix: String,
+    /// Wait up to this long, or `forever`, until the rollout is complete or has stopped
+    #[arg(long, value_parser = lock_wait, value_name = "TIME")]
+    pub wait: Option<Duration>,
 }
 
 /// Arguments of `balsa register`.

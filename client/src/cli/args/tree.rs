@@ -208,6 +208,10 @@ pub enum Hazard {
     MissedExclude,
     /// An entry of a Consul export that has flags, no value, or a word instead of base64
     ConsulEntry,
+    /// A number or a boolean that becomes text, as 50 does with the typo 5O
+    BecomesText,
+    /// Replacing a value that somebody has changed since the last `apply --commit`
+    Overwrite,
 }
 
 impl Hazard {
@@ -250,6 +254,10 @@ pub struct ApplyArgs {
     /// edits of the file are not detected
     #[arg(long, value_name = "N")]
     pub if_revision: Option<u64>,
+    /// Record this commit in the key commits/<PREFIX>HEAD, and replace no value that somebody has changed since the
+    /// last recorded one
+    #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub commit: Option<String>,
     /// The interpretation of the file
     #[command(flatten)]
     pub source: SourceArgs,

@@ -1,5 +1,7 @@
 //! `balsa apply` and `balsa import`, which write a file's keys.
 
+mod commit;
+
 use crate::cli::args::{ApplyArgs, Hazard, ImportArgs};
 use crate::cli::error::CliError;
 use crate::cli::files::line_diff;
@@ -23,8 +25,12 @@ const ATTEMPTS_MAX: u32 = 10;
 pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> Result<(), CliError> {
     let plan = FilePlan::read(client, output, &args.prefix, &args.file, &args.source, Mode::APPLY).await?;
     let writer = Writer { client, output, operation: "apply" };
-    let job =
-        Job { writer, plan: &plan, is_guarded: true, may_split: args.hazards.contains(&Hazard::Batches) };
+    let record = match &args.commit {
+        Some(commit) => Some(commit::record(client, &plan, commit).await?),
+        None => None,
+    };
+    let may_split = args.hazards.contains(&Hazard::Batches);
+    let job = Job { writer, plan: &plan, record: record.as_ref(), is_guarded: true, may_split };
 
     // The differences are printed even if a check fails, so its error is returned only after them.
     let checked = async {
@@ -32,6 +38,10 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
             plan.check_unchanged_since(client, reviewed).await?;
         }
         check_plan(&plan, &args.hazards)?;
+        if let Some(record) = &record {
+            let overwrites = commit::overwrites(client, output, &plan, record).await?;
+            Hazard::reject(Vec::from_iter(overwrites), &args.hazards, "allow").map_err(CliError::Usage)?;
+        }
         if args.dry_run { job.preview().await } else { job.check().await }
     };
     let checked = checked.await;
@@ -71,6 +81,7 @@ pub(super) async fn import(client: &Client, output: &Output, args: ImportArgs) -
     let job = Job {
         writer: Writer { client, output, operation: "import" },
         plan: &plan,
+        record: None,
         is_guarded: false,
         may_split: true,
     };
@@ -97,14 +108,12 @@ fn needs_split(batch: &[&Change], error: &WriteError) -> bool {
     error.cause().code() == Some(Code::TooLarge) && batch.len() > 1
 }
 
-fn is_denied(error: &CliError) -> bool {
-    error.problem().is_some_and(|problem| matches!(problem.status, 401 | 403))
-}
-
 /// The writing of a plan's changes.
 struct Job<'a> {
     writer: Writer<'a>,
     plan: &'a FilePlan,
+    /// The record of the commit, which is written with the last change.
+    record: Option<&'a Change>,
     /// Whether any change to an unleased key of the prefix is a conflict, even if the plan does not change
     /// that key.
     is_guarded: bool,
@@ -124,7 +133,7 @@ struct Progress {
 impl<'a> Job<'a> {
     /// Returns the batches, unless the cluster would reject one of them.
     async fn check(&self) -> Result<VecDeque<Vec<&'a Change>>, CliError> {
-        let batches = into_batches(&self.plan.changes);
+        let batches = into_batches(self.plan.changes.iter().chain(self.record));
         if batches.len() > 1 && !self.may_split {
             return Err(self.too_large());
         }
@@ -149,7 +158,7 @@ impl<'a> Job<'a> {
     /// Checks a dry run, which needs no write permission: the CI job of a pull request has a reader's token.
     async fn preview(&self) -> Result<VecDeque<Vec<&'a Change>>, CliError> {
         match self.check().await {
-            Err(error) if is_denied(&error) => {
+            Err(error) if error.is_denial() => {
                 self.writer.output.note(&format!("the real run would be denied: {error}"));
                 Ok(VecDeque::new())
             }
@@ -161,8 +170,7 @@ impl<'a> Job<'a> {
     /// exact.
     async fn run(&self, mut pending: VecDeque<Vec<&Change>>) -> Result<(), CliError> {
         let Writer { client, output, .. } = self.writer;
-        let all = pending.iter().map(Vec::len).sum();
-        let deleted = pending.iter().flatten().filter(|change| change.new.is_none()).count();
+        let (all, deleted) = (self.plan.changes.len(), self.plan.deleted().count());
         if pending.len() > 1 {
             output.note(&format!(
                 "these {all} changes do not fit in one transaction, so they are applied in several batches"
@@ -202,8 +210,8 @@ impl<'a> Job<'a> {
 
         let revisions = &progress.revisions;
         print_applied(output, all - deleted, deleted, revisions);
-        self.undo_hint().print("to undo this", revisions);
-        if !revisions.is_empty() {
+        if all > 0 {
+            self.undo_hint().print("to undo this", revisions);
             kept_history::warn_about_overflow(client, output, &self.plan.prefix).await;
         }
         self.check_afterwards(revisions).await

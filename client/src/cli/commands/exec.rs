@@ -3,6 +3,7 @@
 mod cache;
 mod environment;
 mod layers;
+mod rolling;
 
 use crate::Client;
 use crate::cli::args::ExecArgs;
@@ -31,10 +32,11 @@ const PROBATION: Duration = Duration::from_secs(30);
 /// The interval at which a mirror is checked for an outage, or started again.
 const MIRROR_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Runs the command, and returns its exit code. Without `--restart`, returns only if the command does not
-/// start.
+/// Runs the command, and returns its exit code. Without `--restart` or `--rollout`, returns only if the command
+/// does not start.
 pub(super) async fn run(client: &Client, output: &Output, args: &ExecArgs) -> Result<u8, CliError> {
-    if args.service.pass_credentials && !args.restart && login::token_file_in_use().is_some() {
+    let stays = args.restart || args.rollout.is_some();
+    if args.service.pass_credentials && !stays && login::token_file_in_use().is_some() {
         output.note(
             "the command takes the place of `balsa`, so the login's token is renewed only while another \
              `balsa` command runs",
@@ -43,6 +45,10 @@ pub(super) async fn run(client: &Client, output: &Output, args: &ExecArgs) -> Re
 
     let cache = args.cache.as_deref().map(|path| Cache::new(path, &args.prefixes));
     let exec = Exec { client, output, args, cache };
+
+    if let Some(folder) = &args.rollout {
+        return rolling::run(&exec, folder).await;
+    }
 
     // Without handlers, a signal cannot get lost before the command takes over. Only PID 1 needs them.
     if !args.restart && !rustix::process::getpid().is_init() {
@@ -97,11 +103,7 @@ impl Exec<'_> {
         cached: Option<Environment>,
         signals: &mut Signals,
     ) -> Result<u8, CliError> {
-        let changed = Arc::new(Notify::new());
-        let mut mirrors = JoinSet::new();
-        for prefix in &self.args.prefixes {
-            mirrors.spawn(notify_of_changes(self.client.clone(), prefix.clone(), Arc::clone(&changed)));
-        }
+        let (changed, _mirrors) = self.follow_keys();
 
         // The earlier environments with the time for which each has run. Later ones have run for less.
         let mut earlier = Vec::from_iter(cached.map(|cached| (cached, PROBATION)));
@@ -179,33 +181,40 @@ impl Exec<'_> {
         })
     }
 
-    fn command(&self, environment: &Environment) -> Command {
-        let mut command = service::command(&self.args.service);
-        for (name, value) in &environment.variables {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
-        command
+    /// Returns the notification of changes to the keys, and the tasks that send it.
+    fn follow_keys(&self) -> (Arc<Notify>, JoinSet<()>) {
+        let changed = Arc::new(Notify::new());
+        let notify =
+            |prefix: &String| notify_of_changes(self.client.clone(), prefix.clone(), Arc::clone(&changed));
+        let mirrors = self.args.prefixes.iter().map(notify).collect();
+        (changed, mirrors)
     }
 
-    /// Reads the keys, or the cache during an outage. A rejection, as of a revoked token, is no outage.
+    fn command(&self, environment: &Environment) -> Command {
+        environment.pass_to(service::command(&self.args.service))
+    }
+
     async fn first_environment(&self) -> Result<Environment, CliError> {
-        match (self.read().await, &self.cache) {
-            (Err(outage), Some(cache)) if outage.suggests_outage() => match cache.load() {
-                Ok(folders) => {
-                    self.output
-                        .note(&format!("warning: starting from the cache, which may be outdated: {outage}"));
-                    self.client.transport().start_with(cache.saved_lineage());
-                    Environment::new(folders, self.args)
-                }
-                Err(error) => {
-                    self.output.note(&format!("cannot start from the cache: {error:#}"));
-                    Err(outage)
-                }
-            },
-            (read, _) => read.inspect(|environment| self.save(environment)),
+        self.read()
+            .await
+            .inspect(|environment| self.save(environment))
+            .or_else(|error| self.cached_after(error))
+    }
+
+    /// Returns the cached keys if an error is due to an outage. A rejection, as of a revoked token, is no outage.
+    fn cached_after(&self, error: CliError) -> Result<Environment, CliError> {
+        let Some(cache) = self.cache.as_ref().filter(|_| error.suggests_outage()) else { return Err(error) };
+        match cache.load() {
+            Ok(folders) => {
+                self.output
+                    .note(&format!("warning: starting from the cache, which may be outdated: {error}"));
+                self.client.transport().start_with(cache.saved_lineage());
+                Environment::new(folders, self.args)
+            }
+            Err(why) => {
+                self.output.note(&format!("cannot start from the cache: {why:#}"));
+                Err(error)
+            }
         }
     }
 
@@ -220,8 +229,7 @@ impl Exec<'_> {
         let mut log = StateLog::default();
         loop {
             changed.notified().await;
-            let fraction = f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX);
-            sleep(SETTLE_TIME + splay.mul_f64(fraction)).await;
+            sleep(SETTLE_TIME + random_part(splay)).await;
 
             // The mirrors may be at different revisions, so the keys are read again.
             match self.read().await {
@@ -251,9 +259,12 @@ impl Exec<'_> {
         }
     }
 
-    /// Reads all prefixes at one revision.
     async fn read(&self) -> Result<Environment, CliError> {
-        let mut revision = None;
+        Environment::new(self.read_folders(None).await?, self.args)
+    }
+
+    /// Reads all prefixes at one revision, which is the newest by default.
+    async fn read_folders(&self, mut revision: Option<u64>) -> Result<Vec<Folder>, CliError> {
         let mut folders = Vec::new();
         for prefix in &self.args.prefixes {
             let (items, read_at) = keys::read(self.client, prefix, revision).await?;
@@ -268,8 +279,7 @@ impl Exec<'_> {
         if let Some(cache) = &self.cache {
             cache.check_cluster(self.client).await?;
         }
-
-        Environment::new(folders, self.args)
+        Ok(folders)
     }
 
     fn save(&self, environment: &Environment) {
@@ -277,6 +287,10 @@ impl Exec<'_> {
             self.output.note(&format!("warning: cannot update the cache: {error:#}"));
         }
     }
+}
+
+fn random_part(time: Duration) -> Duration {
+    time.mul_f64(f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX))
 }
 
 /// Notifies `changed` whenever the keys of a prefix may have changed, which includes the start and outages.

@@ -5,14 +5,18 @@
 use super::restore;
 use crate::Client;
 use crate::atomic_file::{AtomicFile, is_stdout};
+use crate::cli::args::prefix::DELIMITER;
 use crate::cli::args::{ExportArgs, FileFormat};
 use crate::cli::error::CliError;
 use crate::cli::files::formats;
-use crate::cli::output::Output;
+use crate::cli::output::{Output, hints};
 use crate::cli::process::signals::Signals;
 use crate::cli::requests::keys::{self, Items, relative};
 use crate::cli::requests::revisions;
+use balsa_wire::address;
+use balsa_wire::backup_status::NewestBackup;
 use balsa_wire::kv::Item;
+use balsa_wire::time::Moment;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::Stdio;
@@ -22,6 +26,22 @@ pub(super) async fn export(client: &Client, output: &Output, args: ExportArgs) -
     let at = revisions::resolve_if_given(client, output, args.revision, &args.prefix).await?;
     let (items, _) = keys::read(client, &args.prefix, at).await?;
     save(output, items, args)
+}
+
+/// Says how a scheduled backup can give the folder of a key or prefix at a moment that the history no longer reaches.
+pub(in crate::cli) async fn suggest_backup(output: &Output, endpoints: &str, name: &str, moment: Moment) {
+    let Ok(client) = Client::builder().endpoints(address::endpoints(endpoints)).build() else { return };
+    let Some(backups) = client.status().await.ok().and_then(|status| status.backups) else { return };
+
+    // A backup has the history of its own time, so it must be later than the moment.
+    let is_later = |newest: NewestBackup| match moment {
+        Moment::Revision(revision) => newest.revision >= revision,
+        Moment::Time(time_ms) => newest.time_ms >= time_ms,
+    };
+    if backups.newest.is_some_and(is_later) {
+        let folder = &name[..name.rfind(DELIMITER).map_or(0, |at| at + 1)];
+        hints::how_to_export_backup(output, folder, &backups.destination, moment);
+    }
 }
 
 /// Exports keys from a backup. Only `balsa-node` knows its format.

@@ -7,8 +7,9 @@ use crate::cli::args::{Format, HistoryArgs};
 use crate::cli::error::CliError;
 use crate::cli::files::line_diff::differing_lines;
 use crate::cli::output::Output;
-use crate::cli::requests::{permitted, revisions};
-use crate::{Client, WatchError, WatchEvent};
+use crate::cli::requests::replay::replay;
+use crate::cli::requests::{commits, permitted, revisions};
+use crate::{Client, WatchEvent};
 use balsa_wire::access::Right;
 use balsa_wire::history::RevisionSummary;
 use balsa_wire::kv::Item;
@@ -16,38 +17,12 @@ use balsa_wire::time::{self, Moment};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Calls `add` for each change to `key` since revision `from`, oldest first and with the previous value.
-/// Returns `true` if part of that history was compacted.
-async fn changes(
-    client: &Client,
-    key: &str,
-    mut from: u64,
-    mut add: impl FnMut(WatchEvent),
-) -> Result<bool, CliError> {
+/// Calls `add` for each change to `key`, oldest first and with the previous value. Returns `true` if part of that
+/// history was compacted.
+async fn changes(client: &Client, key: &str, add: impl FnMut(WatchEvent)) -> Result<bool, CliError> {
     // A read of the key tells the revision at which the watch has to end.
     let newest = client.range().start(key).end(format!("{key}\0")).keys_only().page().await?;
-    let newest = newest.map_or(0, |page| page.revision);
-
-    let mut was_compacted = false;
-    'again: loop {
-        if newest < from {
-            return Ok(was_compacted);
-        }
-        let mut watch = client.watch_key(key).from(from).until(newest).prev();
-        loop {
-            match watch.next().await {
-                Ok(WatchEvent::Progress { revision }) if revision >= newest => return Ok(was_compacted),
-                Ok(WatchEvent::Progress { .. }) => {}
-                Ok(event) => add(event),
-                Err(WatchError::Compacted { oldest_revision }) if from <= oldest_revision => {
-                    from = oldest_revision + 1;
-                    was_compacted = true;
-                    continue 'again;
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
+    replay(|| client.watch_key(key).prev(), newest.map_or(0, |page| page.revision), add).await
 }
 
 /// Returns the times and authors of `revisions` of a key.
@@ -86,9 +61,9 @@ async fn first_change_since(client: &Client, key: &str, since: Moment) -> Result
 }
 
 /// Formats the column with a change's time and author, if they were recorded.
-fn when_and_who(output: &Output, stamp: &RevisionSummary) -> Option<String> {
-    let author = output.escaped(stamp.author.as_ref()?);
-    Some(format!("{} by {author}", time::format_exactly(stamp.time_ms?)))
+fn when_and_who(output: &Output, stamp: &RevisionSummary, commit: Option<&String>) -> Option<String> {
+    let author = commits::with_author(stamp.author.as_ref()?, commit);
+    Some(format!("{} by {}", time::format_exactly(stamp.time_ms?), output.escaped(&author)))
 }
 
 /// A watch event with its time and author, for JSON output.
@@ -100,6 +75,8 @@ struct Stamped<'a, E> {
     time_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     author: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    commit: Option<&'a String>,
 }
 
 pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs) -> Result<(), CliError> {
@@ -117,7 +94,7 @@ pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs)
     // Keep the newest events. One more than the limit shows whether the limit has cut the list.
     let mut events = VecDeque::new();
     let mut starts_with_creation = None;
-    let was_compacted = changes(client, key, 1, |event| {
+    let was_compacted = changes(client, key, |event| {
         starts_with_creation
             .get_or_insert(matches!(&event, WatchEvent::Put { item, .. } if item.version == 1));
         if event.revision() >= first && (!args.deletes || matches!(event, WatchEvent::Delete { .. })) {
@@ -137,14 +114,15 @@ pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs)
     };
 
     let stamps = stamps(client, key, args.since, &events.iter().map(WatchEvent::revision).collect()).await?;
+    let commits = commits::by_revision(client, key).await;
     for event in events.iter().take(limit) {
-        let stamp = stamps.get(&event.revision());
+        let (stamp, commit) = (stamps.get(&event.revision()), commits.get(&event.revision()));
         if args.since.is_some() && stamp.is_none() {
             return Ok(());
         }
         let text = match output.format() {
-            Format::Json => event_json(output, event, stamp),
-            Format::Text => event_text(output, event, stamp, args.diff),
+            Format::Json => event_json(output, event, stamp, commit),
+            Format::Text => event_text(output, event, stamp, commit, args.diff),
         };
         if !output.line(text.trim_end()) {
             return Ok(());
@@ -158,16 +136,22 @@ pub(super) async fn history(client: &Client, output: &Output, args: HistoryArgs)
     Ok(())
 }
 
-fn event_json(output: &Output, event: &WatchEvent, stamp: Option<&RevisionSummary>) -> String {
+fn event_json(
+    output: &Output,
+    event: &WatchEvent,
+    stamp: Option<&RevisionSummary>,
+    commit: Option<&String>,
+) -> String {
     let time_ms = stamp.and_then(|stamp| stamp.time_ms);
     let author = stamp.and_then(|stamp| stamp.author.as_deref());
-    output.render(&Stamped { event: line(event), time_ms, author }, String::new)
+    output.render(&Stamped { event: line(event), time_ms, author, commit }, String::new)
 }
 
 fn event_text(
     output: &Output,
     event: &WatchEvent,
     stamp: Option<&RevisionSummary>,
+    commit: Option<&String>,
     shows_diff: bool,
 ) -> String {
     let what = match event {
@@ -175,7 +159,7 @@ fn event_text(
         WatchEvent::Put { item, .. } => format!("put\t{}", output.value(item)),
         _ => "deleted\t".to_owned(),
     };
-    let when = stamp.and_then(|stamp| when_and_who(output, stamp)).unwrap_or_else(|| "-".to_owned());
+    let when = stamp.and_then(|stamp| when_and_who(output, stamp, commit)).unwrap_or_else(|| "-".to_owned());
 
     let mut text = format!("{}\t{when}\t{what}", event.revision());
     if shows_diff {

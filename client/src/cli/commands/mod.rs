@@ -19,6 +19,7 @@ mod sync;
 // Running services.
 mod exec;
 mod register;
+mod rollout;
 
 // History.
 mod history;
@@ -54,6 +55,7 @@ mod complete;
 mod manual;
 
 pub(super) use backup::is_mixed_with_stderr;
+pub(super) use export::suggest_backup;
 pub(super) use status::outage;
 
 use super::args::{Args, Command, ContextCommand, MembersCommand};
@@ -139,6 +141,7 @@ pub(super) async fn run(args: Args, output: &Output) -> Result<u8, CliError> {
         Command::Du { prefix } => usage::du(&client()?, output, &prefix.unwrap_or_default()).await?,
         Command::Top { limit } => usage::top(&client()?, output, limit).await?,
         Command::Wait(args) => wait::wait(&client()?, output, args, timeout).await?,
+        Command::Rollout(args) => rollout::run(&client()?, output, &args).await?,
         Command::Locks { prefix } => {
             lock_admin::locks(&client()?, output, &prefix.unwrap_or_default()).await?
         }

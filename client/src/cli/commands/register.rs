@@ -6,14 +6,12 @@ use crate::Client;
 use crate::cli::args::RegisterArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
-use crate::cli::process::child::ChildProcess;
-use crate::cli::process::holdings;
 use crate::cli::process::service::{self, Interruption, Service};
 use crate::cli::process::signals::Signals;
+use crate::cli::process::{check, holdings};
 use registration::Registration;
 use std::process::Stdio;
 use std::time::Duration;
-use tokio::process::Command;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
@@ -81,11 +79,12 @@ async fn check_health(output: &Output, args: &RegisterArgs, health: &watch::Send
     let mut failures = 0_u32;
     loop {
         // Only the first of several failures is shown.
-        let mut command = Command::new("/bin/sh");
-        command.args(["-c", script]).stdin(Stdio::null()).stdout(Stdio::null());
+        let mut command = check::command(script);
         command.stderr(if failures > 0 { Stdio::null() } else { Stdio::inherit() });
 
-        let result = check(command, args.check_interval).await;
+        let result = timeout(args.check_interval, check::run(command)).await.unwrap_or_else(|_| {
+            Err(CliError::Failed("the check took longer than --check-interval".to_owned()))
+        });
         failures = if result.is_ok() { 0 } else { failures.saturating_add(1) };
 
         // Failures are tolerated only once the check has passed.
@@ -104,21 +103,5 @@ async fn check_health(output: &Output, args: &RegisterArgs, health: &watch::Send
 
         health.send_if_modified(|healthy| std::mem::replace(healthy, is_healthy) != is_healthy);
         sleep(if is_healthy { args.check_interval } else { args.check_interval.min(RECHECK_PAUSE) }).await;
-    }
-}
-
-async fn check(command: Command, time_limit: Duration) -> Result<(), CliError> {
-    let mut check = RunningCheck(ChildProcess::start(command, true, Duration::ZERO)?);
-    let timed_out = |_| CliError::Failed("the check took longer than --check-interval".to_owned());
-    let status = timeout(time_limit, check.0.wait()).await.map_err(timed_out)??;
-    if status.success() { Ok(()) } else { Err(CliError::Failed(format!("the check failed with {status}"))) }
-}
-
-/// A check whose descendants end with it, because each repetition would leave more of them.
-struct RunningCheck(ChildProcess);
-
-impl Drop for RunningCheck {
-    fn drop(&mut self) {
-        self.0.kill();
     }
 }

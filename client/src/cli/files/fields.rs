@@ -35,6 +35,19 @@ pub(super) fn losses(change: &Change) -> impl Iterator<Item = String> {
     before.into_iter().filter(move |(path, old)| after.get(path) != Some(old)).map(|(path, _)| path)
 }
 
+/// Returns the paths of the numbers and booleans that a change replaces with text.
+pub(super) fn becoming_text(change: &Change) -> impl Iterator<Item = String> {
+    let mut before = leaves(&change.key, change.old.as_ref().filter(|old| old.content_type.is_none()));
+    before.retain(|_, json| {
+        json.trim_start().starts_with(|first| matches!(first, '-' | '0'..='9' | 't' | 'f'))
+    });
+
+    let after = leaves(&change.key, change.new.as_ref().filter(|_| !before.is_empty()));
+    before
+        .into_keys()
+        .filter(move |path| after.get(path).is_some_and(|json| json.trim_start().starts_with('"')))
+}
+
 /// Returns the fields of an object, or the elements of an array by their positions.
 fn children(json: &str) -> BTreeMap<String, &RawValue> {
     match serde_json::from_str::<Vec<&RawValue>>(json) {

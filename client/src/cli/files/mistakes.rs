@@ -4,6 +4,9 @@ use anyhow::ensure;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+/// The number of names that an abridged list shows.
+pub(in crate::cli) const NAMES_SHOWN: usize = 10;
+
 /// The names of the offending entries, by their problem and its remedy.
 #[derive(Default)]
 pub(in crate::cli) struct Mistakes(BTreeMap<&'static str, Vec<String>>);
@@ -22,6 +25,14 @@ impl Mistakes {
     pub(in crate::cli) fn check(&self) -> anyhow::Result<()> {
         ensure!(self.0.is_empty(), Vec::from_iter(self.sentences()).join("\n"));
         Ok(())
+    }
+}
+
+/// Like [`listed`], but only counts the names after the first few.
+pub(in crate::cli) fn abridged(names: &[String]) -> String {
+    match names.split_at_checked(NAMES_SHOWN) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", listed(first), rest.len()),
+        _ => listed(names),
     }
 }
 

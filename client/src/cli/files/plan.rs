@@ -3,8 +3,9 @@
 //! A file is either parsed completely or rejected. Its keys are relative to the prefix.
 
 use super::exclude::Exclusions;
+use super::fields;
 use super::formats::{self, PLAIN_TEXT, Parsed};
-use super::mistakes::listed;
+use super::mistakes::{abridged, listed};
 use super::source::{self, Leased, Mode, Source};
 use super::value;
 use crate::Client;
@@ -88,6 +89,11 @@ impl FilePlan {
         self.changes.iter().filter(|change| change.new.is_none()).map(|change| change.key.as_str())
     }
 
+    /// Returns the number of compared keys whose last change is not after a revision.
+    pub(in crate::cli) fn keys_unchanged_after(&self, revision: u64) -> usize {
+        self.unleased.values().filter(|own| **own <= revision).count()
+    }
+
     /// Returns an unleased key that differs, at a revision or now, from when the plan was made.
     pub(in crate::cli) async fn first_changed_key(
         &self,
@@ -168,6 +174,14 @@ impl FilePlan {
             all.push((
                 Hazard::MassDelete,
                 format!("this deletes {deleted} of the {existing} keys with the prefix"),
+            ));
+        }
+
+        let retyped = Vec::from_iter(self.changes.iter().flat_map(fields::becoming_text));
+        if !retyped.is_empty() {
+            all.push((
+                Hazard::BecomesText,
+                format!("a number or a boolean would become text in {}", abridged(&retyped)),
             ));
         }
         all

@@ -5,6 +5,7 @@ use crate::Client;
 use crate::cli::args::prefix::flags_for;
 use crate::cli::connection::Connection;
 use balsa_wire::revisions::Revisions;
+use balsa_wire::time::Moment;
 
 /// The command that reverts an operation.
 #[derive(Clone, Copy)]
@@ -74,6 +75,19 @@ pub(in crate::cli) fn how_to_export(output: &Output, prefix: &str, revision: u64
         &format!("to save the keys as they were at revision {revision}, without any later write"),
         &command,
     );
+}
+
+/// Prints the command that saves the keys of a moment from the scheduled backups.
+pub(in crate::cli) fn how_to_export_backup(output: &Output, prefix: &str, destination: &str, moment: Moment) {
+    let prefix = printable(output, prefix);
+    let source =
+        format!("--from {} --at {}", quoted(&output.escaped(destination)), quoted(&moment.to_string()));
+    output.note(&format!(
+        "there are backups from after that moment; to save the keys from the first one, for `balsa apply`, run: \
+         balsa export {} keys.jsonl {source}{}",
+        quoted(prefix),
+        flags_for(prefix, false)
+    ));
 }
 
 /// Prints the command that lists a folder, now or at a revision.

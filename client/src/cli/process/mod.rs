@@ -5,6 +5,7 @@ mod table;
 pub(super) mod signals;
 pub(super) mod zombies;
 
+pub(super) mod check;
 pub(super) mod child;
 mod descendants;
 mod family;

@@ -134,8 +134,7 @@ impl StateLog {
     pub(in crate::cli) fn failure(&mut self, output: &Output, consequence: &str, error: &CliError) {
         // The errors of one outage differ in their endpoints and causes, and those of lost access in their times.
         let text = format!("warning: {consequence}: {error}");
-        let is_denial = error.problem().is_some_and(|problem| matches!(problem.status, 401 | 403));
-        let kind = if is_denial {
+        let kind = if error.is_denial() {
             "denial"
         } else if error.suggests_outage() {
             "outage"

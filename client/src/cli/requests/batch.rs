@@ -193,7 +193,9 @@ fn unless_conflict(written: Result<u64, WriteError>) -> Result<Option<u64>, Writ
 }
 
 /// Splits the changes into batches that each fit into a bulk write.
-pub(in crate::cli) fn into_batches(changes: &[Change]) -> VecDeque<Vec<&Change>> {
+pub(in crate::cli) fn into_batches<'a>(
+    changes: impl IntoIterator<Item = &'a Change>,
+) -> VecDeque<Vec<&'a Change>> {
     let mut batches: VecDeque<Vec<&Change>> = VecDeque::new();
     let mut batch_bytes = 0;
     for change in changes {

@@ -1,10 +1,15 @@
 //! The requests that several commands share, built on the [`Client`](crate::Client).
 
 // Reads.
+pub(super) mod commits;
 pub(super) mod identity;
 pub(super) mod keys;
 pub(super) mod permitted;
+pub(super) mod replay;
 pub(super) mod revisions;
+
+// The coordination of restarts.
+pub(super) mod rollout;
 
 // Writes of many keys.
 pub(super) mod batch;

@@ -1,5 +1,6 @@
 //! The times and authors of revisions: resolving a time to a revision, and `balsa history` for a prefix.
 
+use super::commits;
 use crate::cli::args::HistoryArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
@@ -8,8 +9,19 @@ use balsa_wire::history::{RevisionSummary, RevisionTime};
 use balsa_wire::percent::encode_segment;
 use balsa_wire::time::{Moment, format_exactly};
 use balsa_wire::zone::TypedMoment;
+use serde::Serialize;
+use tokio::sync::OnceCell;
 
 const UNKNOWN: &str = "unknown";
+
+/// A line of `balsa history` for a prefix.
+#[derive(Serialize)]
+struct Row<'a> {
+    #[serde(flatten)]
+    summary: &'a RevisionSummary,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    commit: Option<&'a String>,
+}
 
 /// Looks up a moment. If the common history does not reach it, tries the history that is kept for `key`,
 /// which may be a prefix.
@@ -99,9 +111,12 @@ pub(in crate::cli) async fn list(
     let limit = args.limit.unwrap_or(usize::MAX);
     let mut shown = 0;
     let mut compacted = None;
+    let commits = OnceCell::new();
     while let Some(page) = history.page().await? {
+        let commits = commits.get_or_init(|| commits::by_revision(client, prefix)).await;
         for summary in page.revisions.iter().take(limit - shown) {
-            if !output.line(&output.render(summary, || line(output, summary))) {
+            let row = Row { summary, commit: commits.get(&summary.revision) };
+            if !output.line(&output.render(&row, || line(output, &row))) {
                 return Ok(());
             }
             shown += 1;
@@ -129,7 +144,7 @@ pub(in crate::cli) async fn list(
     Ok(())
 }
 
-fn line(output: &Output, summary: &RevisionSummary) -> String {
+fn line(output: &Output, Row { summary, commit }: &Row<'_>) -> String {
     let RevisionSummary { revision, time_ms, author, put, deleted, keys } = summary;
     let counts = match (put, deleted) {
         (_, 0) => format!("{put} put"),
@@ -138,7 +153,8 @@ fn line(output: &Output, summary: &RevisionSummary) -> String {
     };
     let more = if put + deleted > keys.len() as u64 { " ..." } else { "" };
 
-    let author = output.escaped(author.as_deref().unwrap_or(UNKNOWN));
+    let author = commits::with_author(author.as_deref().unwrap_or(UNKNOWN), *commit);
+    let author = output.escaped(&author);
     let keys = output.escaped(&keys.join(" ")).into_owned();
     format!("{revision}\t{}\t{author}\t{counts}\t{keys}{more}", time(*time_ms))
 }

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
+use std::process::Command;
 
 /// The variables with which a writer of keys could run code, or redirect the command's connections. A final
 /// `*` stands for any text.
@@ -67,6 +68,16 @@ impl Environment {
     pub(super) fn new(folders: Vec<Folder>, args: &ExecArgs) -> Result<Environment, CliError> {
         let variables = variables(&folders, args).map_err(|error| CliError::Failed(format!("{error:#}")))?;
         Ok(Environment { variables, folders })
+    }
+
+    pub(super) fn pass_to(&self, mut command: Command) -> Command {
+        for (name, value) in &self.variables {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        command
     }
 }
 

@@ -1,5 +1,5 @@
-//! Runs `deploy/examples/nginx` under load, through a rolling restart, a killed leader and an outage of the
-//! whole cluster. No request may fail.
+//! Runs `deploy/examples/nginx` under load, through a rolling restart, a killed leader, an outage of the whole
+//! cluster, and the rollouts of a good change, a bad one and its undo. No request may fail.
 
 use super::Lab;
 use balsa_harness::cluster::{Cluster, WAIT_TIMEOUT, eventually};
@@ -8,13 +8,18 @@ use balsa_harness::http::{self, Request};
 use balsa_harness::{binary, ports, process};
 use rustix::process::Signal;
 use std::cell::Cell;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/examples/nginx");
-/// The longest delay of a restart in the example.
-const SPLAY: Duration = Duration::from_secs(30);
+/// The number of instances during the rollouts.
+const FLEET: usize = 10;
+/// Takes the place of `python3`, and records the settings of each start in the file `starts`.
+const RECORDER: &str =
+    "#!/bin/sh\necho \"$GREETING $MAX_AGE\" >>starts\nPATH=${PATH#*:} exec python3 \"$@\"\n";
 
 /// A copy of the example, with nginx on a free port.
 struct Example<'a> {
@@ -69,18 +74,15 @@ pub(super) async fn run(lab: &Lab<'_>, cluster: &mut Cluster, quick: bool) -> Ou
     let faults = async {
         // Even the short outage is longer than the registrations' TTL.
         let outage = Duration::from_secs(if quick { 12 } else { 60 });
-        let outcome = example.disturb(cluster, &mut instances, outage).await;
+        let outcome = async {
+            example.disturb(cluster, &mut instances, outage).await?;
+            example.roll_out(&mut instances).await
+        };
+        let outcome = outcome.await;
         is_done.set(true);
         outcome
     };
     let (first, second, ()) = tokio::try_join!(load(), load(), faults)?;
-
-    if !quick {
-        lab.client.put("web/greeting", "Welcome").await.context("change the setting")?;
-        for (port, _) in &instances {
-            example.wait_for_greeting("Welcome", *port).await?;
-        }
-    }
 
     for (_, instance) in &mut instances {
         instance.stop().await?;
@@ -102,6 +104,9 @@ impl<'a> Example<'a> {
             std::fs::copy(format!("{EXAMPLE}/{name}"), directory.path().join(name)).context(name)?;
         }
         std::os::unix::fs::symlink(binary::cli()?, directory.path().join("balsa")).context("link the CLI")?;
+        let recorder = directory.path().join("python3");
+        std::fs::write(&recorder, RECORDER).context("write the recorder")?;
+        std::fs::set_permissions(&recorder, Permissions::from_mode(0o755)).context("make it executable")?;
 
         let address = format!("127.0.0.1:{}", ports::free()?);
         let config = std::fs::read_to_string(format!("{EXAMPLE}/nginx.conf")).context("read nginx.conf")?;
@@ -154,6 +159,33 @@ impl<'a> Example<'a> {
         ensure(revision().await? == before, || "a registration had a gap after the outage".into())
     }
 
+    async fn roll_out(&self, instances: &mut Vec<(u16, Job)>) -> Outcome<()> {
+        while instances.len() < FLEET {
+            let port = ports::free()?;
+            instances.push((port, self.start_instance(port).await?));
+        }
+
+        // The last figure is the number of starts with the settings that the change has written.
+        for (change, exit_code, settings, starts) in [
+            ("put web/greeting Welcome", 0, "Welcome ", FLEET),
+            ("put web/max_age 6O", 1, "Welcome 6O", 1),
+            ("undo web/max_age", 0, "Welcome ", FLEET + 1),
+        ] {
+            let line = format!("sh -c 'balsa {change} && balsa rollout rollouts/web/ --wait 5m' >/dev/null");
+            let status = self.start(&line)?.0.wait().await.context("wait for a rollout")?;
+            let log =
+                std::fs::read_to_string(self.directory.path().join("starts")).context("read the starts")?;
+
+            let found = (status.code(), log.lines().filter(|line| *line == settings).count());
+            ensure(found == (Some(exit_code), starts), || format!("`{change}` gave {found:?}:\n{log}"))?;
+        }
+
+        for (port, _) in instances {
+            self.wait_for_greeting("Welcome", *port).await?;
+        }
+        Ok(())
+    }
+
     fn start(&self, line: &str) -> Outcome<Job> {
         let mut command = Command::new("sh");
         command.args(["-c", &format!("PATH=$PWD:$PATH; exec {line}")]).current_dir(self.directory.path());
@@ -173,7 +205,7 @@ impl<'a> Example<'a> {
 
     async fn wait_for_greeting(&self, greeting: &str, port: u16) -> Outcome<()> {
         let expected = format!("{greeting} from {port}\n");
-        eventually("nginx to use an instance", SPLAY + WAIT_TIMEOUT, async || {
+        eventually("nginx to use an instance", WAIT_TIMEOUT, async || {
             Ok(self.get().await.is_ok_and(|body| body == expected).then_some(()))
         })
         .await

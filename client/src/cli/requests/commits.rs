@@ -1,0 +1,51 @@
+//! The records of `balsa apply --commit`. Each is outside its prefix, where it would become a setting.
+
+use super::replay::replay;
+use crate::{Client, WatchEvent};
+use balsa_wire::kv::Item;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+const FOLDER: &str = "commits/";
+
+#[derive(Serialize, Deserialize)]
+pub(in crate::cli) struct Record {
+    pub(in crate::cli) commit: String,
+    /// The version that the record's key got by this write. It differs if an undo has restored the record.
+    pub(in crate::cli) version: u64,
+    /// The number of keys in the file.
+    pub(in crate::cli) keys: usize,
+}
+
+impl Record {
+    /// Returns the record in an item, unless something else than `apply` has written it.
+    pub(in crate::cli) fn of(item: &Item) -> Option<Record> {
+        item.json::<Record>().ok().filter(|record| record.version == item.version)
+    }
+}
+
+pub(in crate::cli) fn key_of(prefix: &str) -> String {
+    format!("{FOLDER}{prefix}HEAD")
+}
+
+/// Returns the commits that may have changed a key or a prefix, as far as the caller can read them.
+pub(in crate::cli) async fn by_revision(client: &Client, name: &str) -> BTreeMap<u64, String> {
+    let above = name.match_indices('/').map(|(at, _)| &name[..=at]).filter(|folder| *folder != name);
+    let mut commits = BTreeMap::new();
+    for prefix in above.map(key_of).chain([format!("{FOLDER}{name}")]) {
+        let page = client.range().prefix(&prefix).keys_only().limit(1).page().await;
+        let Some(page) = page.ok().flatten().filter(|page| !page.items.is_empty()) else { continue };
+
+        let add = |event| {
+            if let WatchEvent::Put { item, .. } = event {
+                commits.extend(Record::of(&item).map(|record| (item.revision, record.commit)));
+            }
+        };
+        let _ = replay(|| client.watch_prefix(&prefix), page.revision, add).await;
+    }
+    commits
+}
+
+pub(in crate::cli) fn with_author(author: &str, commit: Option<&String>) -> String {
+    commit.map_or_else(|| author.to_owned(), |commit| format!("{author} (commit {commit})"))
+}
