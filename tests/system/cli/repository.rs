@@ -169,7 +169,9 @@ async fn a_commit_reverts_no_change_until_the_file_agrees_or_it_is_allowed() -> 
         sed -i.bak 's/a: 1/a: 2/' s.yaml
 
         $balsa put s/flag 0; rejected 'since commit c1: `s/flag` by anonymous'; $balsa get s/a >&3
-        $balsa put s/flag 50; apply c2
+        apply c1 --exclude flag --exclude a; rejected '`s/flag` by'
+        $balsa put s/flag 50; $balsa put s/a 2; apply c2
+        $balsa put s/a 3; $balsa put s/a 2; sed -i.bak 's/a: 2/a: 4/' s.yaml; apply c2
         $balsa delete s/b; rejected '`s/b` by'; apply c3 --allow overwrite
         $balsa put s/closed true; rejected '`s/closed` by'
         sed -i.bak 's/}/, closed: true}/' s.yaml; apply c4
@@ -178,7 +180,7 @@ async fn a_commit_reverts_no_change_until_the_file_agrees_or_it_is_allowed() -> 
 
         $balsa undo --revision $revision; rejected 'commits/s/HEAD'; apply c6 --allow overwrite
         sed -i.bak 's/}/, new: 1}/' s.yaml; $balsa compact $($balsa put other 1 | cut -d' ' -f2); apply c7
-        $balsa delete s/c; $balsa compact $($balsa put other 2 | cut -d' ' -f2); rejected '`s/c` by'
+        $balsa delete s/c; $balsa compact $($balsa put other 2 | cut -d' ' -f2); rejected 'possibly `s/c`'
         fails 'outside the prefix' apply commits/ s.yaml --commit c8"#;
     let history = ["c5", "c3", "c2", "c1"].map(|commit| format!("\"commit\":\"{commit}\"\n")).concat();
     assert_eq!(scenario(script).await?.0, format!("1\ncommit c5\n{history}"));

@@ -13,7 +13,8 @@ const FLEET: &str = r#"
     program='echo $X >>$NAME; [ $X != bad ] || exit 7; [ $X = hang ] || touch $NAME.$X.ready
         until [ $X = late -a -e crash ]; do sleep 0.05; done; exit 8'
     start() {
-        NAME=$1 $balsa exec s/ --rollout r/ --check '[ -e $NAME.$X.ready ]' "${@:2}" -- sh -c "$program" 2>>$1.log &
+        NAME=$1 $balsa exec s/ --rollout r/ --check '[ -e $NAME.$X.ready ]' --probation ${probation:-6s} "${@:2}" \
+            -- sh -c "$program" 2>>$1.log &
         await "[ -s $1 ]"
     }
     settled() { $balsa rollout r/ --wait 60s | sed 's/ instances have.*settings//; s/; [^ ]*:/;/' >&3 || true; }
@@ -27,40 +28,52 @@ async fn run(store: &Store, script: &str) -> Outcome<String> {
 #[tokio::test]
 async fn a_bad_change_reaches_one_instance_and_its_undo_restarts_none() -> Outcome<()> {
     let script = r#"start a; start b; $balsa put s/x two; settled
-        $balsa put s/x bad; settled; ! $balsa rollout r/; await 'grep -q "has stopped" a.log && grep -q "has stopped" b.log'
+        $balsa put s/x bad; settled; $balsa rollout r/ || echo $? >&3
+        await 'grep -q "has stopped" a.log && grep -q "has stopped" b.log'
         start c; cat c >&3; count bad; count two
         $balsa undo s/x; settled; count two"#;
     let expected =
-        "complete: 2 of 2\nstopped: 0 of 2; the command exited with 7\ntwo\n1\n4\ncomplete: 3 of 3\n4\n";
+        "complete: 2 of 2\nstopped: 0 of 2; the command exited with 7\n1\ntwo\n1\n4\ncomplete: 3 of 3\n4\n";
     assert_eq!(run(&Store::start(&[]).await?, script).await?, expected);
     Ok(())
 }
 
 #[tokio::test]
-async fn a_failed_check_a_late_crash_and_unusable_keys_stop_the_rollout() -> Outcome<()> {
-    let script = r#"start a --probation 10s; settled
+async fn a_failed_check_and_unusable_keys_stop_the_rollout() -> Outcome<()> {
+    let script = r#"start a; settled
         $balsa put s/x hang; settled; await '[ $(tail -1 a) = one ]'
-        $balsa put s/x late; settled; touch crash; await '[ $(tail -1 a) = one ] && ! $balsa rollout r/'; settled
         start b; cat b >&3
-        $balsa put s/path /tmp; ! $balsa rollout r/ --wait 60s; $balsa rollout r/ | grep -c allow-variable >&3 || true"#;
+        $balsa put s/path /tmp; $balsa rollout r/ --wait 60s | grep -c allow-variable >&3 || true"#;
     let printed = run(&Store::start(&[]).await?, script).await?;
     let lines = Vec::from_iter(printed.lines());
     assert!(
         lines[1].starts_with("stopped: 0 of 1; the command did not pass within --probation"),
         "{printed}"
     );
-    assert!(lines[3].starts_with("stopped") && lines[3].ends_with("exited with 8"), "{printed}");
-    assert_eq!([lines[2], lines[4], lines[5]], ["complete: 1 of 1", "one", "1"]);
+    assert_eq!(lines[2..], ["one", "1"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_crash_after_a_passed_check_reaches_one_instance_despite_heartbeats() -> Outcome<()> {
+    let script = r#"probation=5m; $balsa put s/beat 1 --ttl 1h; start a; start b; touch c
+        $balsa put s/x late; await 'ls *.late.ready'; $balsa rollout r/ --wait 2s || echo $? >&3
+        touch crash; settled
+        $balsa put s/beat 1 --ttl 1h; settled; count late
+
+        $balsa undo s/x; settled; $balsa delete-prefix r/instances/; await '$balsa rollout r/ | grep "2 of 2"'"#;
+    let stopped = "stopped: 0 of 2; the command exited with 8\n".repeat(2);
+    assert_eq!(run(&Store::start(&[]).await?, script).await?, format!("3\n{stopped}1\ncomplete: 2 of 2\n"));
     Ok(())
 }
 
 #[tokio::test]
 async fn an_instance_that_dies_in_its_turn_stops_the_rollout() -> Outcome<()> {
-    let script = r#"start a --probation 5m; a=$!; start b --probation 5m; b=$!; touch c
+    let script = r#"probation=5m; start a; a=$!; start b; b=$!; touch c
         $balsa put s/x hang; await 'grep -q hang a b'
         $balsa rollout r/ --wait 0s || echo $? >&3
         if grep -q hang a; then kill -9 $a; else kill -9 $b; fi
-        settled; count hang; $balsa put s/x two; settled"#;
+        settled; count hang; $balsa undo s/x; settled"#;
     let expected =
         "3\nstopped: 0 of 1; it has ended or lost contact during its restart\n1\ncomplete: 1 of 1\n";
     assert_eq!(run(&Store::start(&[]).await?, script).await?, expected);
@@ -91,7 +104,7 @@ async fn missing_rights_and_wrong_folders_fail_at_the_start() -> Outcome<()> {
         fails 'outside the settings' s/ --rollout s/r/
         fails 'folder of its own' s/ --rollout used/
         fails 'no key starts' typo/ --rollout new/; $balsa range new/ --keys
-        $balsa role put anonymous >&2
+        $balsa role delete anonymous >&2
         for rule in t/=read r/instances/=write; do
             $balsa role put web --allow s/=read --allow r/=read --allow $rule --member web >&2
             BALSA_TOKEN=$($balsa token new web) fails 's/=read r/=read,write' s/ --rollout r/

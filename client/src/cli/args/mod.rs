@@ -210,7 +210,7 @@ impl Command {
                 let first =
                     args.revision.iter().flat_map(Revisions::ranges).map(|range| *range.start()).min();
                 let before = first.map(|first| Moment::Revision(first.saturating_sub(1)));
-                (args.key.clone().or(args.prefix.clone()), args.to.map(|to| to.utc).or(before))
+                (Some(args.key.clone().or(args.prefix.clone())?), args.to.map(|to| to.utc).or(before))
             }
             _ => return None,
         };

@@ -38,7 +38,7 @@ pub struct ExecArgs {
     /// Shell command that succeeds once the restarted command works; it gets the same variables
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new(), requires = "rollout")]
     pub check: Option<String>,
-    /// How long the restarted command has to pass --check or, without one, has to keep running
+    /// How long the first instance must run with a change, and each one may take to pass --check
     #[arg(long, default_value = "30s", value_parser = duration, value_name = "TIME", requires = "rollout")]
     pub probation: Duration,
     /// Let this prefix be empty, as for an optional overlay; without a value, any of them

@@ -210,7 +210,7 @@ pub enum Hazard {
     ConsulEntry,
     /// A number or a boolean that becomes text, as 50 does with the typo 5O
     BecomesText,
-    /// Replacing a value that somebody has changed since the last `apply --commit`
+    /// Reverting a change made since the last `apply --commit`
     Overwrite,
 }
 
@@ -254,8 +254,7 @@ pub struct ApplyArgs {
     /// edits of the file are not detected
     #[arg(long, value_name = "N")]
     pub if_revision: Option<u64>,
-    /// Record this commit in the key commits/<PREFIX>HEAD, and replace no value that somebody has changed since the
-    /// last recorded one
+    /// Record this commit under commits/, and fail instead of reverting a change made since the last one
     #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub commit: Option<String>,
     /// The interpretation of the file

@@ -26,7 +26,7 @@ pub(super) async fn apply(client: &Client, output: &Output, args: ApplyArgs) -> 
     let plan = FilePlan::read(client, output, &args.prefix, &args.file, &args.source, Mode::APPLY).await?;
     let writer = Writer { client, output, operation: "apply" };
     let record = match &args.commit {
-        Some(commit) => Some(commit::record(client, &plan, commit).await?),
+        Some(commit) => Some(commit::record(client, &plan, commit, &args.source.exclude).await?),
         None => None,
     };
     let may_split = args.hazards.contains(&Hazard::Batches);

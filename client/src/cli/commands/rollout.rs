@@ -11,6 +11,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a wait gives a lost instance to return. All instances are lost for a moment if the only node was frozen.
+const RETURN_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Serialize)]
 struct Progress {
@@ -25,8 +27,15 @@ struct Progress {
 #[serde(tag = "status", rename_all = "snake_case")]
 enum Status {
     Complete,
-    InProgress { restarting: Option<String> },
-    Stopped { instance: String, why: String },
+    InProgress {
+        restarting: Option<String>,
+    },
+    Stopped {
+        instance: String,
+        why: String,
+        #[serde(skip)]
+        may_resume: bool,
+    },
 }
 
 impl Progress {
@@ -38,7 +47,7 @@ impl Progress {
             Status::InProgress { restarting: Some(name) } => {
                 format!("in progress: {count}; restarting {name}")
             }
-            Status::Stopped { instance, why } => format!("stopped: {count}; {instance}: {why}"),
+            Status::Stopped { instance, why, .. } => format!("stopped: {count}; {instance}: {why}"),
         }
     }
 }
@@ -66,16 +75,27 @@ pub(super) async fn run(client: &Client, output: &Output, args: &RolloutArgs) ->
 /// Returns the progress once the rollout has ended, or the time is over.
 async fn wait(rollout: &Rollout<'_>, output: &Output, time: Duration) -> Result<Progress, CliError> {
     let (started, mut log) = (Instant::now(), StateLog::default());
+    let mut lost_since = None;
     loop {
-        match read(rollout).await {
-            result if started.elapsed() >= time => return result,
+        let result = read(rollout).await;
+        let is_over = match &result {
+            Ok(Progress { status: Status::Stopped { may_resume: true, .. }, .. }) => {
+                lost_since.get_or_insert_with(Instant::now).elapsed() >= RETURN_WAIT
+            }
             Ok(progress @ Progress { status: Status::InProgress { .. }, .. }) => {
-                log.state(output, &progress.text())
+                log.state(output, &progress.text());
+                lost_since = None;
+                false
             }
             Err(error) if error.suggests_outage() => {
-                log.failure(output, "cannot read the rollout, and will retry", &error)
+                log.failure(output, "cannot read the rollout, and will retry", error);
+                false
             }
-            result => return result,
+            _ => true,
+        };
+
+        if is_over || started.elapsed() >= time {
+            return result;
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -94,7 +114,11 @@ async fn read(rollout: &Rollout<'_>) -> Result<Progress, CliError> {
     let latest = rollout.latest(&observation).await?;
     let updated = observation.instances.values().filter(|version| **version == Some(latest)).count();
     let status = match (state.stop_of(latest), &state.turn) {
-        (Some(stop), _) => Status::Stopped { instance: stop.instance.clone(), why: stop.why().to_owned() },
+        (Some(stop), _) => Status::Stopped {
+            instance: stop.instance.clone(),
+            why: stop.why().to_owned(),
+            may_resume: stop.may_end(),
+        },
         // Without instances, nothing has tried the settings.
         (None, None) if updated == instances && instances > 0 => Status::Complete,
         (None, turn) => Status::InProgress { restarting: turn.as_ref().map(|turn| turn.instance.clone()) },

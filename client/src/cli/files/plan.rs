@@ -89,7 +89,7 @@ impl FilePlan {
         self.changes.iter().filter(|change| change.new.is_none()).map(|change| change.key.as_str())
     }
 
-    /// Returns the number of compared keys whose last change is not after a revision.
+    /// Returns the number of compared keys that have not changed after a revision.
     pub(in crate::cli) fn keys_unchanged_after(&self, revision: u64) -> usize {
         self.unleased.values().filter(|own| **own <= revision).count()
     }

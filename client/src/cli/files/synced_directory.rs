@@ -55,7 +55,7 @@ pub(in crate::cli) struct Directory {
     current: Version,
     /// The mode of the files, if the user has chosen one.
     mode: Option<u32>,
-    /// The names whose link and file are known to be as wanted. An update only hard-links these files.
+    /// The names with a link and a file that are known to be correct. An update only hard-links these files.
     intact: HashSet<String>,
 }
 

@@ -5,7 +5,7 @@ use crate::cli::error::CliError;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// Returns the command for a check, whose standard output is discarded.
+/// Returns the command for a check, which discards its standard output.
 pub(in crate::cli) fn command(script: &str) -> Command {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", script]).stdin(Stdio::null()).stdout(Stdio::null());

@@ -15,6 +15,8 @@ pub(in crate::cli) struct Record {
     pub(in crate::cli) version: u64,
     /// The number of keys in the file.
     pub(in crate::cli) keys: usize,
+    /// The patterns of `--exclude`. The commit says nothing about those keys.
+    pub(in crate::cli) exclude: Vec<String>,
 }
 
 impl Record {

@@ -57,7 +57,7 @@ impl Rollout<'_> {
         Ok(Observation { revision, state, instances, stored, stored_revision })
     }
 
-    /// Stores the observation's state if it has changed. Returns `false` if somebody else was quicker.
+    /// Stores the observation's state if it has changed. Returns `false` on a conflict.
     pub(in crate::cli) async fn save(&self, observation: &Observation) -> Result<bool, CliError> {
         if observation.state == observation.stored {
             return Ok(true);

@@ -3,6 +3,7 @@
 use crate::Client;
 use crate::cli::args::Hazard;
 use crate::cli::error::CliError;
+use crate::cli::files::exclude::Exclusions;
 use crate::cli::files::mistakes::NAMES_SHOWN;
 use crate::cli::files::plan::FilePlan;
 use crate::cli::files::value::json_item;
@@ -13,7 +14,12 @@ use crate::cli::requests::keys::{self, is_same};
 use serde_json::value::to_raw_value;
 
 /// Returns the change that records a commit together with a plan.
-pub(super) async fn record(client: &Client, plan: &FilePlan, commit: &str) -> Result<Change, CliError> {
+pub(super) async fn record(
+    client: &Client,
+    plan: &FilePlan,
+    commit: &str,
+    exclude: &[String],
+) -> Result<Change, CliError> {
     let key = commits::key_of(&plan.prefix);
     if key.starts_with(&plan.prefix) {
         return Err(CliError::Usage(format!(
@@ -25,12 +31,12 @@ pub(super) async fn record(client: &Client, plan: &FilePlan, commit: &str) -> Re
     let version = old.as_ref().map_or(0, |old| old.version) + 1;
     let created = plan.changes.iter().filter(|change| change.old.is_none()).count();
     let keys = plan.keys_unchanged_after(u64::MAX) + created - plan.deleted().count();
-    let value = to_raw_value(&Record { commit: commit.to_owned(), version, keys });
+    let value = to_raw_value(&Record { commit: commit.to_owned(), version, keys, exclude: exclude.to_vec() });
     let value = value.map_err(|error| CliError::Failed(error.to_string()))?;
     Ok(Change { new: Some(json_item(key.clone(), value)), key, old })
 }
 
-/// Returns a hazard if a plan would revert what somebody has changed since the commit that `record` replaces.
+/// Returns a hazard if a plan would revert changes made since the commit that `record` replaces.
 pub(super) async fn overwrites(
     client: &Client,
     output: &Output,
@@ -38,29 +44,30 @@ pub(super) async fn overwrites(
     record: &Change,
 ) -> Result<Option<(Hazard, String)>, CliError> {
     let Some(item) = record.old.as_ref().filter(|_| !plan.changes.is_empty()) else { return Ok(None) };
-    let (changed, since) = match Record::of(item) {
-        Some(last) => {
-            (changed_keys(client, plan, &last, item.revision).await?, format!("commit {}", last.commit))
-        }
-        // An undo without a prefix restores the record too, and leaves no trace of the last commit's revision.
-        None => (vec![record.key.as_str()], "the last commit".to_owned()),
+    let hazard = |why: String| Ok(Some((Hazard::Overwrite, output.escaped(&why).into_owned())));
+
+    // An undo without a prefix restores the record too, and leaves no trace of the last commit's revision.
+    let Some(last) = Record::of(item) else {
+        let change = describe(client, &record.key).await?;
+        return hazard(format!(
+            "the last commit is unknown, because its record was changed, as by an undo: {change}"
+        ));
     };
+
+    let changed = changed_keys(client, plan, &last, item.revision).await?;
     if changed.is_empty() {
         return Ok(None);
     }
 
     let mut names = Vec::new();
     for key in changed.iter().take(NAMES_SHOWN) {
-        names.push(format!("`{key}` by {}", last_author(client, key).await?));
+        names.push(describe(client, key).await?);
     }
     if changed.len() > names.len() {
         names.push(format!("and {} more", changed.len() - names.len()));
     }
-    let why = format!(
-        "this would revert changes since {since}: {}. Make the file agree with them",
-        names.join(", ")
-    );
-    Ok(Some((Hazard::Overwrite, output.escaped(&why).into_owned())))
+    let (commit, names) = (last.commit, names.join(", "));
+    hazard(format!("this would revert changes since commit {commit}: {names}. Make the file agree with them"))
 }
 
 /// Returns the keys of a plan's changes that are no longer as the last commit has left them, at `revision`.
@@ -86,11 +93,17 @@ async fn changed_keys<'a>(
             (None, Some(then)) => then.is_some_and(|then| then.lease.is_none()),
             (None, None) => may_lack_keys,
         };
-    Ok(plan.changes.iter().filter(has_changed).map(|change| change.key.as_str()).collect())
+    let excluded = Exclusions::new(&plan.prefix, &last.exclude)?;
+    let is_foreign = |change: &&Change| excluded.covers_key(&change.key) || has_changed(change);
+    Ok(plan.changes.iter().filter(is_foreign).map(|change| change.key.as_str()).collect())
 }
 
-async fn last_author(client: &Client, key: &str) -> Result<String, CliError> {
+/// Names a key with the author of its last change.
+async fn describe(client: &Client, key: &str) -> Result<String, CliError> {
     let page = client.history_of_key(key).page().await?;
     let author = page.and_then(|page| page.revisions.into_iter().next()?.author);
-    Ok(author.unwrap_or_else(|| "somebody whom the history no longer names".to_owned()))
+    Ok(match author {
+        Some(author) => format!("`{key}` by {author}"),
+        None => format!("possibly `{key}`, which the history does not cover"),
+    })
 }

@@ -119,7 +119,11 @@ async fn run_command(
 async fn accompany(exec: &Exec<'_>, member: &Member<'_>, run: &mut Run) -> Result<Run, CliError> {
     match &run.role {
         Role::Trying => {
+            // A check says nothing about a later crash, so only one instance may be on probation with a change.
+            let probation = sleep(if run.is_untried { exec.args.probation } else { Duration::ZERO });
             prove(exec, run).await?;
+            probation.await;
+
             run.role = Role::Proven;
             exec.save(&run.settings.environment);
             member.report_pass(run.settings.version).await;

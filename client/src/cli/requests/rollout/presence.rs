@@ -6,14 +6,14 @@ use balsa_wire::problem::Code;
 use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 const TTL: Duration = Duration::from_secs(10);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(in crate::cli) struct Presence<'a> {
     client: &'a Client,
-    /// The instance's name. It differs after a restart of its container, whose host name and PID do not.
+    /// The instance's name. It differs after a restart of its container, unlike the host name and the PID.
     pub(in crate::cli) name: String,
     key: String,
     version: Mutex<Option<Version>>,
@@ -42,18 +42,17 @@ impl<'a> Presence<'a> {
         self.write().await
     }
 
-    /// Renews the key until the cluster says that it is gone, and then writes it again. Leases do not age while the
+    /// Renews the key, and writes it again if the cluster says that it is gone. Leases do not age while the
     /// whole cluster is down, so the key survives such an outage.
     pub(in crate::cli) async fn keep(&self) -> Infallible {
-        let mut is_lost = false;
         loop {
             let next = Instant::now() + RENEWAL_INTERVAL;
             if let Some(lease) = self.lease() {
-                let renewed = self.client.keep_lease_within(lease, RENEWAL_INTERVAL).await;
-                is_lost |= renewed.is_err_and(|error| is_gone(&error));
-            }
-            if is_lost {
-                is_lost = self.write().await.is_err();
+                // A failure needs no handling, because the key shows its effect.
+                let _ = self.client.keep_lease_within(lease, RENEWAL_INTERVAL).await;
+                if let Ok(Ok(None)) = timeout(RENEWAL_INTERVAL, self.client.get(&self.key)).await {
+                    let _ = self.write().await;
+                }
             }
             sleep_until(next).await;
         }
@@ -74,7 +73,7 @@ impl<'a> Presence<'a> {
         let _turn = self.writing.lock().await;
         if let Some(lease) = self.lease() {
             match self.put(lease).await {
-                Err(error) if is_gone(&error) => {}
+                Err(error) if error.cause().code() == Some(Code::LeaseNotFound) => {}
                 result => return result,
             }
         }
@@ -93,8 +92,4 @@ impl<'a> Presence<'a> {
         let (lease, cluster) = self.lease.lock().clone()?;
         (cluster == self.client.transport().cluster()).then_some(lease)
     }
-}
-
-fn is_gone(error: &WriteError) -> bool {
-    error.cause().code() == Some(Code::LeaseNotFound)
 }

@@ -65,18 +65,23 @@ pub(in crate::cli) struct Stop {
 }
 
 impl Stop {
+    pub(in crate::cli) fn may_end(&self) -> bool {
+        self.why.is_none()
+    }
+
     pub(in crate::cli) fn why(&self) -> &str {
         self.why.as_deref().unwrap_or("it has ended or lost contact during its restart")
     }
 }
 
 /// The variables of an instance's command, compared with those of the latest version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::cli) enum Variables {
     /// The command has not started yet.
     None,
     Different,
-    Equal,
+    /// They are equal, and come from this version.
+    Equal(Version),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +101,17 @@ impl State {
 
     pub(in crate::cli) fn stop_of(&self, version: Version) -> Option<&Stop> {
         self.stop.as_ref().filter(|stop| stop.version == version)
+    }
+
+    pub(in crate::cli) fn stopped_version(&self) -> Option<Version> {
+        self.stop.as_ref().map(|stop| stop.version)
+    }
+
+    /// Applies the stop to a later version with the same variables.
+    pub(in crate::cli) fn extend_stop(&mut self, version: Version) {
+        if let Some(stop) = &mut self.stop {
+            stop.version = version;
+        }
     }
 
     /// Returns the version to go back to if `tried` fails.
@@ -123,8 +139,12 @@ impl State {
         let is_stopped = self.stop_of(latest).is_some() && !has_no_choice;
 
         match own {
-            Variables::Equal if is_stopped => Decision::Current,
-            Variables::Equal => {
+            Variables::Equal(_) if is_stopped => Decision::Current,
+            Variables::Equal(own) => {
+                // The same variables must not become their own fallback.
+                if self.good == Some(own) && own.is_before(latest) {
+                    self.good = Some(latest);
+                }
                 self.accept(latest);
                 Decision::Current
             }
@@ -140,7 +160,7 @@ impl State {
 
     pub(in crate::cli) fn pass(&mut self, instance: &str, version: Version) {
         self.release(instance);
-        self.stop.take_if(|stop| stop.version == version && stop.instance == instance && stop.why.is_none());
+        self.stop.take_if(|stop| stop.version == version && stop.instance == instance && stop.may_end());
         if self.stop_of(version).is_none() {
             self.accept(version);
         }
@@ -177,9 +197,8 @@ impl State {
         }
 
         // The first failure of the newest version is the one to show.
-        let is_outdated = |old: &Stop| {
-            old.version.is_before(new.version) || (old.version == new.version && old.why.is_none())
-        };
+        let is_outdated =
+            |old: &Stop| old.version.is_before(new.version) || (old.version == new.version && old.may_end());
         if self.stop.as_ref().is_none_or(is_outdated) {
             self.stop = Some(new);
         }

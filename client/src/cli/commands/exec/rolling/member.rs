@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// The mean interval at which a waiting instance asks for its turn. A watch would wake the whole fleet for each turn.
+/// The mean interval at which a waiting instance polls for its turn. A watch would notify all instances of each turn.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The same while the rollout is stopped, which may last for days.
 const STOPPED_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -22,12 +22,20 @@ pub(super) struct Settings {
     pub(super) environment: Arc<Environment>,
 }
 
+impl Settings {
+    fn has_variables_of(&self, other: &Settings) -> bool {
+        self.environment.variables == other.environment.variables
+    }
+}
+
 /// One run of the command.
 pub(super) struct Run {
     pub(super) settings: Settings,
     pub(super) role: Role,
     /// The settings to go back to. They are read in advance, so that an outage cannot prevent that.
     pub(super) fallback: Option<Settings>,
+    /// Whether the settings are a change that has passed on no instance yet.
+    pub(super) is_untried: bool,
 }
 
 #[derive(PartialEq)]
@@ -179,7 +187,10 @@ impl<'a> Member<'a> {
 
             let version = latest.as_ref().map_or_else(|version| *version, |latest| latest.version);
             let decision = match &latest {
-                Ok(latest) => observation.state.decide(name, is_present, compare(own, latest), version),
+                Ok(latest) => {
+                    self.ignore_heartbeats(&mut observation.state, latest).await?;
+                    observation.state.decide(name, is_present, compare(own, latest), version)
+                }
                 Err(_) => Decision::Hold,
             };
             let fallback = match observation.state.fallback_for(version) {
@@ -192,8 +203,10 @@ impl<'a> Member<'a> {
 
             let step = match (decision, latest) {
                 (Decision::Try, Ok(settings)) => {
-                    let fallback = fallback.or_else(|| own.cloned());
-                    return Ok(Step::Start(Run { settings, role: Role::Trying, fallback }));
+                    let fallback =
+                        fallback.filter(|good| !good.has_variables_of(&settings)).or_else(|| own.cloned());
+                    let is_untried = fallback.is_some() && observation.state.good != Some(version);
+                    return Ok(Step::Start(Run { settings, role: Role::Trying, fallback, is_untried }));
                 }
                 (Decision::Current, Ok(settings)) => {
                     self.exec.save(&settings.environment);
@@ -240,6 +253,20 @@ impl<'a> Member<'a> {
                 Ok(Err(version))
             }
         }
+    }
+
+    /// Keeps a rollout stopped if only leased keys were written since, with the same values. That is no request to retry.
+    async fn ignore_heartbeats(&self, state: &mut State, latest: &Settings) -> Result<(), CliError> {
+        let Some(stopped) = state.stopped_version().filter(|stopped| *stopped != latest.version) else {
+            return Ok(());
+        };
+        let mut items = latest.environment.folders.iter().flat_map(|folder| &folder.items);
+        if items.all(|item| item.lease.is_some() || item.revision <= stopped.read_at)
+            && self.read_past(stopped, None).await?.is_some_and(|stopped| stopped.has_variables_of(latest))
+        {
+            state.extend_stop(latest.version);
+        }
+        Ok(())
     }
 
     async fn good_run(&self, state: &State) -> Result<Option<Run>, CliError> {
@@ -325,13 +352,13 @@ impl<'a> Member<'a> {
 }
 
 fn proven(settings: Settings) -> Run {
-    Run { settings, role: Role::Proven, fallback: None }
+    Run { settings, role: Role::Proven, fallback: None, is_untried: false }
 }
 
 fn compare(own: Option<&Settings>, latest: &Settings) -> Variables {
     match own {
         None => Variables::None,
-        Some(own) if own.environment.variables == latest.environment.variables => Variables::Equal,
+        Some(own) if own.has_variables_of(latest) => Variables::Equal(own.version),
         Some(_) => Variables::Different,
     }
 }

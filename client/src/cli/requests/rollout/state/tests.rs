@@ -143,7 +143,7 @@ impl Fleet {
         let latest = self.latest();
         let own = match running {
             None => Variables::None,
-            Some(version) if self.value(version) == self.value(latest) => Variables::Equal,
+            Some(version) if self.value(version) == self.value(latest) => Variables::Equal(version),
             Some(_) => Variables::Different,
         };
 
@@ -248,7 +248,7 @@ fn a_version_that_fails_on_a_later_instance_is_no_longer_good() {
     assert_eq!(state.fallback_for(second), Some(first));
 
     state.fail("b", second, "bad");
-    assert_eq!(state.decide("a", true, Variables::Equal, second), Decision::Current);
+    assert_eq!(state.decide("a", true, Variables::Equal(second), second), Decision::Current);
     assert_eq!(state.decide("c", true, Variables::None, second), Decision::Hold);
     assert_eq!(state.good, Some(first));
 }
@@ -264,4 +264,14 @@ fn only_an_instance_that_ends_on_an_untried_version_stops_the_rollout() {
         state.notice_loss(|_| false);
         assert_eq!(state.stop_of(second).is_some(), is_stopped);
     }
+}
+
+#[test]
+fn a_put_of_the_same_value_keeps_the_fallback() {
+    let (mut state, first, second) = trying();
+    state.pass("a", second);
+
+    let same = Version::new(&[3], 0);
+    assert_eq!(state.decide("a", true, Variables::Equal(second), same), Decision::Current);
+    assert_eq!((state.good, state.fallback_for(same)), (Some(same), Some(first)));
 }
