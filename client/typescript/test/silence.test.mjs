@@ -18,7 +18,9 @@ async function startNode(t) {
 
     if (!isProbe) await setTimeout(node.delayMs);
     const leader = (!isProbe || node.probe === 'leader') && { 'balsa-leader': 'node' };
-    response.writeHead(200, { 'content-type': 'application/json', 'balsa-revision': 1, 'balsa-cluster': 'c', ...leader }).end(ITEM);
+    response
+      .writeHead(200, { 'content-type': 'application/json', 'balsa-revision': 1, 'balsa-cluster': 'c', ...leader })
+      .end(ITEM);
   });
   await once(server.listen(0, '127.0.0.1'), 'listening');
   t.after(() => server.close().closeAllConnections());

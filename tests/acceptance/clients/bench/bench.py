@@ -91,7 +91,8 @@ def wait_until_ready(endpoint: str) -> None:
     url, deadline = f"{endpoint.replace('https:', 'http:')}/readyz", time.monotonic() + START_SECONDS
     while True:
         try:
-            return urllib.request.urlopen(url, timeout=1).close()
+            with urllib.request.urlopen(url, timeout=1):
+                return
         except OSError:
             if time.monotonic() > deadline:
                 raise
