@@ -29,7 +29,9 @@ export function go(change, replaces = false) {
 /** Marks the current entry of the browser's history as a user's. If it is another user's, first drops the names in it. @param {string} user */
 export function claimHistoryEntry(user) {
   const owner = history.state?.user;
-  if (owner !== user) history.replaceState({ user }, '', owner === undefined ? location.href : `#/${place().view}`);
+  // A visitor who signs in keeps the link that they opened.
+  const isPrivate = owner !== undefined && owner !== 'anonymous';
+  if (owner !== user) history.replaceState({ user }, '', isPrivate ? `#/${place().view}` : location.href);
 }
 
 /** The parts of a route that select nothing. */

@@ -240,7 +240,7 @@ class Cases(unittest.TestCase):
         config = asyncio.run(open_mirror())
         for number in range(4):
             asyncio.run(db.put("loops/a", number))
-        self.assertEqual(sockets() - before, set())
+        eventually(lambda: sockets() <= before)  # a thread of an earlier test may be ending
         self.assertEqual(config["a"], 3)
         asyncio.run(db.aclose())
 

@@ -80,13 +80,13 @@ class Run(ShellTest):
 
         report = self.sh(start + documented(PAGE, "failover-test"))
         self.assertRegex(report, r"acknowledged writes lost +0")
-        self.assertEqual(self.sh("balsa range '' --keys --timeout 60s"), "kept\n")
+        self.assertEqual(self.sh("balsa range --keys --timeout 60s"), "kept\n")
 
         restore = documented(PAGE, "restore -")
         self.sh(f"rm -f backup.balsa\n{restore}true")
-        self.assertEqual(self.sh("balsa range '' --keys"), "kept\n", "a restore without a backup")
+        self.assertEqual(self.sh("balsa range --keys"), "kept\n", "a restore without a backup")
         self.sh(documented(PAGE, "balsa backup backup.balsa") + "balsa put later 1\n" + restore)
-        self.assertEqual(self.sh("balsa range '' --keys"), "kept\n")
+        self.assertEqual(self.sh("balsa range --keys"), "kept\n")
 
         self.sh(f"{COMPOSE} stop balsa-2")
         self.assertIn("balsa-balsa-2-1", self.follow_advice("balsa-balsa-2-1"))

@@ -1,5 +1,6 @@
 //! The records of `balsa apply --commit`. Each is outside its prefix, where it would become a setting.
 
+use super::permitted::may_read;
 use super::replay::replay;
 use crate::{Client, WatchEvent};
 use balsa_wire::kv::Item;
@@ -34,7 +35,12 @@ pub(in crate::cli) fn key_of(prefix: &str) -> String {
 pub(in crate::cli) async fn by_revision(client: &Client, name: &str) -> BTreeMap<u64, String> {
     let above = name.match_indices('/').map(|(at, _)| &name[..=at]).filter(|folder| *folder != name);
     let mut commits = BTreeMap::new();
-    for prefix in above.map(key_of).chain([format!("{FOLDER}{name}")]) {
+
+    // A denied read would get a line in the audit log.
+    let Ok(caller) = client.whoami().await else { return commits };
+    for prefix in
+        above.map(key_of).chain([format!("{FOLDER}{name}")]).filter(|prefix| may_read(&caller, prefix))
+    {
         let page = client.range().prefix(&prefix).keys_only().limit(1).page().await;
         let Some(page) = page.ok().flatten().filter(|page| !page.items.is_empty()) else { continue };
 

@@ -47,7 +47,7 @@ async fn scenario(cluster: &mut Cluster, work: &Path, keys: usize, writes: usize
     let client = client.build().context("create a client")?;
     let mut expected = BTreeMap::new();
     write(&client, &mut expected, (0..keys).map(|number| (format!("shop/{number}"), number))).await?;
-    let (before, exported) = (sh("balsa -o json range ''").await?, sh("balsa export shop/").await?);
+    let (before, exported) = (sh("balsa -o json range").await?, sh("balsa export shop/").await?);
     let lease = sh("balsa -o json lease grant 1h").await?;
     let lease = serde_json::from_str::<serde_json::Value>(&lease).context("parse the lease")?["lease"].take();
     sh(&format!("balsa put presence 1 --lease {lease} && balsa token new cleanup-job >job")).await?;
@@ -104,7 +104,7 @@ async fn scenario(cluster: &mut Cluster, work: &Path, keys: usize, writes: usize
     ensure(restored.contains("lease or lock is gone: 1 keys, such as presence"), || restored.clone())?;
     cluster.restart(0)?;
     cluster.wait_until_ready(0).await?;
-    ensure(sh("balsa -o json range ''").await? == before, || {
+    ensure(sh("balsa -o json range").await? == before, || {
         "the restored keys or their revisions differ".into()
     })?;
     let note = async || {

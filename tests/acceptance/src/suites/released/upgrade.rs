@@ -109,12 +109,16 @@ async fn upgrade_one_member(cluster: &mut Cluster, old: &Path, level: u32) -> Ou
     })
     .await?;
 
-    // The leader reports the new node as unreachable, so the CLI must query that node too.
+    // The leader reports the new node as unreachable, so the CLI must query that node too. It does so once the
+    // leader knows that node's version.
     let mut status = Command::new(binary::cli()?);
     status.env("BALSA_ENDPOINTS", cluster.address(capped[0])).args(["status", "--check"]);
-    let status = status.output().await.context("run balsa status")?;
-    let said = String::from_utf8_lossy(&status.stderr);
-    ensure(!status.status.success() && said.contains(&reason), || format!("status says: {said}"))?;
+    eventually(&format!("balsa status to say `{reason}`"), WAIT_TIMEOUT, async || {
+        let status = status.output().await.context("run balsa status")?;
+        Ok((!status.status.success() && String::from_utf8_lossy(&status.stderr).contains(&reason))
+            .then_some(()))
+    })
+    .await?;
     cluster.wait_for_log(upgraded, &reason).await?;
 
     ensure_no_empty_node_is_added(cluster, capped[0], &reason).await?;
