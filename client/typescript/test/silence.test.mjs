@@ -6,6 +6,9 @@ import { test } from 'node:test';
 import { setTimeout } from 'node:timers/promises';
 import { connect } from 'balsa-client';
 
+// The scripted nodes belong to no cluster that the environment may name.
+for (const name of Object.keys(process.env)) if (name.startsWith('BALSA_')) delete process.env[name];
+
 const ITEM = JSON.stringify({ key: 'a', value: 1, revision: 1, create_revision: 1, version: 1, session: 1 });
 
 /** Starts a node that delays its reads, and whose probes get a response with a leader, one without, or none. */
