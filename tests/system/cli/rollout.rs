@@ -112,3 +112,12 @@ async fn missing_rights_and_wrong_folders_fail_at_the_start() -> Outcome<()> {
     assert_eq!(store.sh(script, &keys.admin_token()?).await?.0, "");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_new_instance_without_a_fallback_is_on_probation_too() -> Outcome<()> {
+    let script = r#"probation=5m; start a; settled; kill $!; wait $! || true
+        $balsa compact $($balsa put s/x late | cut -d' ' -f2)
+        start b; await 'ls b.late.ready'; $balsa rollout r/ --wait 2s || echo $? >&3"#;
+    assert_eq!(run(&Store::start(&[]).await?, script).await?, "complete: 1 of 1\n3\n");
+    Ok(())
+}

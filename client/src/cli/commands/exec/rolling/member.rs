@@ -205,7 +205,7 @@ impl<'a> Member<'a> {
                 (Decision::Try, Ok(settings)) => {
                     let fallback =
                         fallback.filter(|good| !good.has_variables_of(&settings)).or_else(|| own.cloned());
-                    let is_untried = fallback.is_some() && observation.state.good != Some(version);
+                    let is_untried = observation.state.good.map_or(own.is_some(), |good| good != version);
                     return Ok(Step::Start(Run { settings, role: Role::Trying, fallback, is_untried }));
                 }
                 (Decision::Current, Ok(settings)) => {
