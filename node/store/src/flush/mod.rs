@@ -272,7 +272,7 @@ impl FlushJob {
                 let replaces_flushed =
                     row.previous.is_none_or(|at| at.revision <= self.durable.position.revision);
                 let needs_lookup = row.previous.is_none()
-                    || row.deleted && replaces_flushed
+                    || row.deleted && replaces_flushed && row.previous_len.is_none()
                     || matches!(row.counters, Counters::Deferred { .. });
                 if needs_lookup && beneath.is_none() {
                     beneath = Some(layers::newest_in_row_store(row_store, &key)?);

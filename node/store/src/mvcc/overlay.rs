@@ -121,7 +121,7 @@ pub(crate) struct OverlayRow {
     /// The key's previous change, even if it is a deletion. `None` if it is in a lower layer and was not
     /// looked up.
     pub(crate) previous: Option<ChangeAt>,
-    /// The length of the value that a put has replaced, if it was looked up.
+    /// The length of the value that the change has replaced, if it was looked up.
     pub(crate) previous_len: Option<u32>,
     /// Whether other keys changed at the same revision.
     pub(crate) shared: bool,

@@ -350,7 +350,7 @@ impl Store {
             deleted: true,
             counters: Counters::Known { create_revision: row.create_revision, version: row.version + 1 },
             previous: Some(row.at()),
-            previous_len: None,
+            previous_len: row.value_len(),
             shared: false,
             lease: 0,
             nth: 0,

@@ -4,7 +4,7 @@
 //! Changes are staged by key, so that each key changes once, and are then written together. Deleting an
 //! absent key is not a change. A batch without changes does not increase the revision.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -59,8 +59,8 @@ struct Effective {
 }
 
 impl Store {
-    /// Writes staged changes at one revision. Returns the keys that existed and were deleted.
-    pub(crate) fn write_staged(&mut self, staged: Staging) -> Result<BTreeSet<Bytes>, StoreError> {
+    /// Writes staged changes at one revision. Returns the keys that existed and were deleted, in order.
+    pub(crate) fn write_staged(&mut self, staged: Staging) -> Result<Vec<Bytes>, StoreError> {
         self.write_in_order(staged.into_iter().map(|(key, change)| (key, change, 0)).collect())
     }
 
@@ -69,7 +69,7 @@ impl Store {
     pub(crate) fn write_in_order(
         &mut self,
         staged: Vec<(Bytes, Staged, u32)>,
-    ) -> Result<BTreeSet<Bytes>, StoreError> {
+    ) -> Result<Vec<Bytes>, StoreError> {
         // Read each key, and drop the deletions of absent keys. The caller has already checked the quotas.
         let last_clear = self.position.last_clear;
         let mut changes = Vec::with_capacity(staged.len());
@@ -88,8 +88,8 @@ impl Store {
         Ok(self.write_effective(changes, growth))
     }
 
-    /// Writes changes whose keys have been read. Returns the deleted keys.
-    fn write_effective(&mut self, changes: Vec<Effective>, growth: Growth) -> BTreeSet<Bytes> {
+    /// Writes changes whose keys have been read. Returns the deleted keys, in order.
+    fn write_effective(&mut self, changes: Vec<Effective>, growth: Growth) -> Vec<Bytes> {
         self.accounts.apply(&mut self.active.system, growth);
 
         let revision = self.position.revision + u64::from(!changes.is_empty());
@@ -104,10 +104,10 @@ impl Store {
             self.update_attachment(revision, &change.key, 0);
         }
 
-        let mut deleted = BTreeSet::new();
+        let mut deleted = Vec::new();
         for change in changes {
             if matches!(change.staged, Staged::Delete) {
-                deleted.insert(change.key.clone());
+                deleted.push(change.key.clone());
             }
             self.insert_change(change, revision, shared);
         }

@@ -89,7 +89,7 @@ impl Store {
         }
 
         let deleted = self.write_staged(staged)?;
-        let results = results(ops, reads, |key| deleted.contains(key));
+        let results = results(ops, reads, |key| deleted.binary_search(key).is_ok());
         Ok(CommandResult::Txn(TxnDone { succeeded, revision: self.position.revision, results }))
     }
 
