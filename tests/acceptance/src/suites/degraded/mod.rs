@@ -51,21 +51,9 @@ pub(crate) struct Arguments {
     /// The seed that chooses the pairs and the faulty nodes
     #[arg(long, default_value_t = 1)]
     seed: u64,
-}
-
-/// The options of the `degraded` test.
-#[derive(Clone, Copy, Debug)]
-struct Options {
-    /// The seed that chooses the pairs, the faulty nodes and the threading mode.
-    seed: u64,
-    /// Whether to run only enough pairs to include every fault, instead of all pairs.
-    quick: bool,
-}
-
-impl Options {
-    fn new(arguments: &Arguments, quick: bool) -> Options {
-        Options { seed: arguments.seed, quick }
-    }
+    /// The number of voters. A pair of faults that takes two voters out gets at least five
+    #[arg(long, default_value_t = 3)]
+    voters: usize,
 }
 
 struct Figures {
@@ -78,23 +66,22 @@ struct Figures {
 
 /// Runs the `degraded` test, and returns its figures.
 pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
-    let options = &Options::new(arguments, quick);
     let links = slow_links::run(quick).await?;
-    let mut random = Random::new(options.seed);
+    let mut random = Random::new(arguments.seed);
     let mut faults = Fault::ALL.to_vec();
     faults.sort_by_cached_key(|_| random.draw());
     let count = faults.len();
-    let pairs: Vec<[usize; 2]> = if options.quick {
+    let pairs: Vec<[usize; 2]> = if quick {
         (0..count).step_by(2).map(|first| [first, (first + 1) % count]).collect()
     } else {
         (0..count).flat_map(|first| (first + 1..count).map(move |second| [first, second])).collect()
     };
     let mut passed = Vec::new();
-    for (number, pair) in (options.seed..).zip(&pairs) {
+    for (number, pair) in (arguments.seed..).zip(&pairs) {
         let client_threads = threading::client_threads(number);
         let (mut pair, started) = (pair.map(|index| faults[index]), Instant::now());
         pair.sort();
-        match run_pair(pair, client_threads, random.fork()).await {
+        match run_pair(pair, arguments.voters, client_threads, random.fork()).await {
             Ok(figures @ Figures { operations, events, peak_bytes, elections }) => {
                 println!(
                     "  {pair:?}, {client_threads} client threads: {operations} operations, {events} watch events, {elections} elections, {}, {:.0?}",
@@ -106,7 +93,7 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
             Err(failure) => println!("  {pair:?}, {client_threads} client threads, failed: {failure}"),
         }
     }
-    let (seed, pairs) = (options.seed, pairs.len());
+    let (seed, pairs) = (arguments.seed, pairs.len());
     ensure(passed.len() == pairs, || {
         format!("{} of {pairs} pairs of faults failed with seed {seed}", pairs - passed.len())
     })?;
@@ -120,7 +107,7 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<String> {
     ))
 }
 
-async fn run_pair(pair: [Fault; 2], client_threads: &str, random: Random) -> Outcome<Figures> {
+async fn run_pair(pair: [Fault; 2], voters: usize, client_threads: &str, random: Random) -> Outcome<Figures> {
     let mut arguments = LIMITS.concat();
     arguments.extend(["--client-threads", client_threads]);
     if pair.contains(&Fault::SlowSnapshot) {
@@ -134,7 +121,7 @@ async fn run_pair(pair: [Fault; 2], client_threads: &str, random: Random) -> Out
     if String::from_utf8_lossy(&help.stdout).contains("--scrub-interval-ms") {
         arguments.extend(["--scrub-interval-ms", "8000"]);
     }
-    let size = if pair == [Fault::FullDisk, Fault::GracefulStop] { 5 } else { 3 };
+    let size = if pair == [Fault::FullDisk, Fault::GracefulStop] { voters.max(5) } else { voters };
     let disks = if pair.contains(&Fault::FullDisk) { Disks::Small } else { Disks::Faulty };
     let mut cluster = Cluster::start_on(disks, size, &arguments).await?;
     let outcome = run_on(&mut cluster, pair, random).await;
