@@ -42,7 +42,7 @@ struct Artifact {
     debug: bool,
 }
 
-const PRODUCT: &[&str] = &["node", "client", "deploy", "docs/openapi.json"];
+const PRODUCT: &[&str] = &["node", "client", "common", "deploy", "docs/openapi.json"];
 
 const NODE: Artifact = Artifact {
     name: "balsa-node",

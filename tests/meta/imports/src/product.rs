@@ -48,10 +48,8 @@ fn the_client_never_depends_on_the_node_and_the_node_only_on_shared_crates() {
         for dependency in package["dependencies"].as_array().unwrap() {
             let (from, to) = (&package["manifest_path"], &dependency["path"]);
             assert!(!(is_in(from, "client") && is_in(to, "node")), "{from} depends on {to}");
-            if is_in(from, "node") && is_in(to, "client") {
-                assert!(is_in(to, "client/wire") || is_in(to, "client/shared"), "{from} depends on {to}");
-                shared += 1;
-            }
+            assert!(!(is_in(from, "node") && is_in(to, "client")), "{from} depends on {to}");
+            shared += usize::from(is_in(to, "common"));
         }
     }
     assert!(shared > 0, "no dependency on a shared crate was found");
