@@ -15,6 +15,7 @@ RUN set -e; \
       printf '//! Empty.\n' >/skeleton/$crate/src/lib.rs; \
       printf '//! Empty.\nfn main() {}\n' >/skeleton/$crate/src/main.rs; \
     done; \
+    install -D /skeleton/client/src/main.rs /skeleton/client/cli/main.rs; \
     cp --parents Cargo.lock deploy/build-static /skeleton
 
 FROM rust:1.100-bookworm AS build

@@ -13,7 +13,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// The mode of a new file that another program reads, such as the one beside a sidecar.
-pub(crate) const GROUP_READABLE: u32 = 0o640;
+pub const GROUP_READABLE: u32 = 0o640;
 /// The size of each write to the disk.
 const CHUNK_BYTES: usize = 128 << 10;
 /// The number of bytes written between syncs, which keeps the final sync short even without `O_DIRECT`.
@@ -60,8 +60,8 @@ impl AtomicFile {
     }
 
     /// Starts writing a file with exactly this mode.
-    #[cfg(feature = "cli")]
-    pub(crate) fn create_exact(destination: &Path, mode: u32) -> io::Result<AtomicFile> {
+    #[doc(hidden)]
+    pub fn create_exact(destination: &Path, mode: u32) -> io::Result<AtomicFile> {
         let new = AtomicFile::create_private(destination)?;
         new.file.set_permissions(Permissions::from_mode(mode))?;
         Ok(new)
@@ -133,14 +133,14 @@ impl AtomicFile {
     }
 
     /// Returns the path of the temporary file, or `None` when writing directly to a device or a pipe.
-    #[cfg(feature = "cli")]
-    pub(crate) fn partial(&self) -> Option<&Path> {
+    #[doc(hidden)]
+    pub fn partial(&self) -> Option<&Path> {
         self.partial.as_deref()
     }
 
     /// Discards everything that was written to the temporary file.
-    #[cfg(feature = "cli")]
-    pub(crate) fn truncate(&mut self) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn truncate(&mut self) -> io::Result<()> {
         (self.written, self.buffered) = (0, 0);
         self.file.set_len(0)
     }
@@ -173,7 +173,7 @@ impl AtomicFile {
 }
 
 /// Follows symbolic links, and returns the path of their final target, which need not exist.
-pub(crate) fn resolve_symlinks(destination: &Path) -> io::Result<PathBuf> {
+pub fn resolve_symlinks(destination: &Path) -> io::Result<PathBuf> {
     let mut destination = destination.to_owned();
     for _ in 0..LINKS_MAX {
         let Ok(named) = std::fs::read_link(&destination) else { return Ok(destination) }; // not a symbolic link
@@ -267,7 +267,7 @@ pub fn is_stdout(path: &Path) -> bool {
 }
 
 /// Returns whether `stream` refers to the file or pipe that `file` describes.
-pub(crate) fn is_open_as(file: &Metadata, stream: impl AsFd) -> bool {
+pub fn is_open_as(file: &Metadata, stream: impl AsFd) -> bool {
     let open = stream.as_fd().try_clone_to_owned().and_then(|stream| File::from(stream).metadata());
     open.is_ok_and(|open| (file.dev(), file.ino()) == (open.dev(), open.ino()))
 }
@@ -349,7 +349,6 @@ mod tests {
         std::fs::remove_dir_all(&directory).unwrap();
     }
 
-    #[cfg(feature = "cli")]
     #[test]
     fn truncating_discards_written_and_buffered_bytes() {
         let directory = tempfile::tempdir().unwrap();

@@ -193,7 +193,7 @@ pub fn verify(file: &Path) -> Result<BackupAnswer, VerifyError> {
 }
 
 /// Verifies a whole backup from any reader, and returns its header and size.
-pub(crate) fn verify_from(mut file: impl io::Read) -> Result<BackupAnswer, VerifyError> {
+pub fn verify_from(mut file: impl io::Read) -> Result<BackupAnswer, VerifyError> {
     let mut reader = Reader::default();
     let mut buffer = vec![0; READ_BYTES];
     loop {

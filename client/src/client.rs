@@ -100,15 +100,15 @@ impl Builder {
     }
 
     /// Uses no token from the environment.
-    #[cfg(feature = "cli")]
-    pub(crate) fn without_default_token(mut self) -> Builder {
+    #[doc(hidden)]
+    pub fn without_default_token(mut self) -> Builder {
         self.is_anonymous = true;
         self
     }
 
     /// Uses neither the expected cluster of this process, nor the token of its context.
-    #[cfg(feature = "cli")]
-    pub(crate) fn for_other_cluster(mut self) -> Builder {
+    #[doc(hidden)]
+    pub fn for_other_cluster(mut self) -> Builder {
         self.is_for_other_cluster = true;
         self
     }
@@ -211,11 +211,11 @@ impl Builder {
 }
 
 /// A node's response to `GET /v1/cluster`, both parsed and as raw JSON.
-pub(crate) struct NodeStatus {
-    pub(crate) state: ClusterAnswer,
+pub struct NodeStatus {
+    /// The parsed response.
+    pub state: ClusterAnswer,
     /// The response as it was sent, which `balsa status -o json` prints with any fields that a newer node adds.
-    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the command line prints it"))]
-    pub(crate) raw: Value,
+    pub raw: Value,
 }
 
 impl<'de> Deserialize<'de> for NodeStatus {
@@ -256,7 +256,8 @@ impl Client {
     }
 
     /// Sends a GET request with retries, and parses the JSON response.
-    pub(crate) async fn read<T: DeserializeOwned>(&self, target: String) -> Result<T, ReadError> {
+    #[doc(hidden)]
+    pub async fn read<T: DeserializeOwned>(&self, target: String) -> Result<T, ReadError> {
         self.read_slowly(target, Duration::ZERO).await
     }
 
@@ -278,7 +279,8 @@ impl Client {
         self.status_with_json().await.map(|status| status.state)
     }
 
-    pub(crate) async fn status_with_json(&self) -> Result<NodeStatus, ReadError> {
+    #[doc(hidden)]
+    pub async fn status_with_json(&self) -> Result<NodeStatus, ReadError> {
         let first = self.read_status().await?;
         if first.state.role == Role::Leader || first.state.leader.is_none() {
             return Ok(first);
@@ -339,7 +341,8 @@ impl Client {
     }
 
     /// Sends a write with retries, and parses the JSON response.
-    pub(crate) async fn write<T: DeserializeOwned>(&self, request: &Request) -> Result<T, WriteError> {
+    #[doc(hidden)]
+    pub async fn write<T: DeserializeOwned>(&self, request: &Request) -> Result<T, WriteError> {
         self.write_within(request, self.timeout).await
     }
 
@@ -357,8 +360,8 @@ impl Client {
 
     /// Returns this new client without its tie to the first cluster that it reaches. It keeps an expected
     /// cluster.
-    #[cfg(feature = "cli")]
-    pub(crate) fn for_any_cluster(mut self) -> Client {
+    #[doc(hidden)]
+    pub fn for_any_cluster(mut self) -> Client {
         let transport = Arc::get_mut(&mut self.transport).expect("the client has no clones yet");
         if transport.expected_cluster().is_none() {
             transport.binding = Binding::Any;
@@ -366,11 +369,13 @@ impl Client {
         self
     }
 
-    pub(crate) fn transport(&self) -> &Arc<Transport> {
+    #[doc(hidden)]
+    pub fn transport(&self) -> &Arc<Transport> {
         &self.transport
     }
 
-    pub(crate) fn timeout(&self) -> Duration {
+    #[doc(hidden)]
+    pub fn timeout(&self) -> Duration {
         self.timeout
     }
 }
@@ -380,7 +385,7 @@ impl Client {
 struct EmptyBody {}
 
 /// Builds a request with a JSON body.
-pub(crate) fn with_json(
+pub fn with_json(
     method: Method,
     target: String,
     retry: Retry,

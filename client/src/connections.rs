@@ -219,14 +219,13 @@ impl Connections {
 }
 
 /// Starts building a plain HTTP client for a server other than Balsa, without proxies or redirects.
-#[cfg(feature = "cli")]
-pub(crate) fn direct_client() -> Result<reqwest::ClientBuilder, SetupError> {
+pub fn direct_client() -> Result<reqwest::ClientBuilder, SetupError> {
     let builder = Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
     Ok(builder.dns_resolver(Dns::system()).tls_backend_preconfigured(tls_config(None)?))
 }
 
 /// Describes the root cause of an error. reqwest's own message only says which step failed.
-pub(crate) fn describe(error: &reqwest::Error) -> String {
+pub fn describe(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "timed out".to_owned();
     }

@@ -24,25 +24,28 @@ const POD_SECRETS_DIR: &str = "/var/run/secrets/balsa";
 const READ_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The settings of the command line tool's connection, for every client of its process.
-pub(crate) static DEFAULTS: OnceLock<Defaults> = OnceLock::new();
+pub static DEFAULTS: OnceLock<Defaults> = OnceLock::new();
 
+/// The settings of a context, which every client of the process uses unless it has its own.
 #[derive(Default)]
-pub(crate) struct Defaults {
+pub struct Defaults {
     /// Applies unless `BALSA_CA` is set.
     #[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "only TLS needs certificates"))]
-    pub(crate) ca: Option<String>,
+    pub ca: Option<String>,
     /// Applies unless a variable gives a token.
-    pub(crate) token_file: Option<String>,
-    pub(crate) expected_cluster: Option<ExpectedCluster>,
-    pub(crate) renew: Option<Renew>,
+    pub token_file: Option<String>,
+    /// The only cluster that the clients accept.
+    pub expected_cluster: Option<ExpectedCluster>,
+    /// Renews the token of a login.
+    pub renew: Option<Renew>,
 }
 
 /// Replaces the token in a file if it belongs to a login and is due. The error says why that has failed.
-pub(crate) type Renew = fn(PathBuf) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
+pub type Renew = fn(PathBuf) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 /// The source of a client's bearer token.
 #[derive(Debug, Default)]
-pub(crate) enum Token {
+pub enum Token {
     /// The client is anonymous.
     #[default]
     None,
@@ -54,7 +57,7 @@ pub(crate) enum Token {
 
 /// The token last read from a token file, and the time of that read.
 #[derive(Debug, Default)]
-pub(crate) struct CachedToken {
+pub struct CachedToken {
     read_at: Option<Instant>,
     token: Option<String>,
     /// When a read last found another token.
@@ -91,7 +94,7 @@ impl Token {
 
     /// Finds the default token: `BALSA_TOKEN`, then `BALSA_TOKEN_FILE`, then that of `defaults`, then the
     /// token mounted in this Pod.
-    pub(crate) fn from_environment(defaults: Option<&Defaults>) -> Token {
+    pub fn from_environment(defaults: Option<&Defaults>) -> Token {
         if let Some(token) = set_variable("BALSA_TOKEN") {
             return Token::given(&token);
         }
@@ -102,7 +105,7 @@ impl Token {
     }
 
     /// Returns an error if a token file is configured but holds no readable token.
-    pub(crate) fn check(&self) -> Result<(), SetupError> {
+    pub fn check(&self) -> Result<(), SetupError> {
         match self {
             Token::File(path, cache) => {
                 // Keep the token, because a pipe, as in `<(pass show balsa)`, can be read only once.
@@ -123,7 +126,7 @@ impl Token {
     }
 
     /// Returns the token, which a file may have replaced since the last call.
-    pub(crate) fn current(&self) -> Option<String> {
+    pub fn current(&self) -> Option<String> {
         match self {
             Token::None => None,
             Token::Given(token) => Some(token.clone()),
@@ -195,7 +198,7 @@ fn ca_in(given: Option<String>) -> Result<TrustRoots, SetupError> {
 }
 
 /// Returns the value of a variable, unless it is unset or empty.
-pub(crate) fn set_variable(name: &str) -> Option<String> {
+pub fn set_variable(name: &str) -> Option<String> {
     env::var(name).ok().map(|text| bare(&text).to_owned()).filter(|text| !text.is_empty())
 }
 

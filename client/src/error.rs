@@ -100,7 +100,8 @@ impl WriteError {
     }
 
     /// Converts the error of one batch to that of an operation which may be partly applied.
-    pub(crate) fn into_partial(self) -> WriteError {
+    #[doc(hidden)]
+    pub fn into_partial(self) -> WriteError {
         let mut cause = self.cause().clone();
         if let Cause::Problem(problem) = &mut cause {
             problem.outcome = Some(Outcome::Unknown);
@@ -108,7 +109,8 @@ impl WriteError {
         WriteError::Unknown(cause)
     }
 
-    pub(crate) fn of(outcome: Outcome, cause: Cause) -> WriteError {
+    #[doc(hidden)]
+    pub fn of(outcome: Outcome, cause: Cause) -> WriteError {
         match outcome {
             Outcome::NotApplied => WriteError::NotApplied(cause),
             Outcome::Applied => WriteError::Applied(cause),
@@ -134,7 +136,7 @@ pub enum BuildError {
 /// An error from loading credentials or configuring TLS. File paths in the message are masked, because users
 /// sometimes paste a secret where a path is expected.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SetupError {
+pub enum SetupError {
     #[error("either all endpoints begin with https://, or none")]
     MixedSchemes,
     #[error("{}", masked(&format!("the token in {} cannot be read: {error}", path.display())))]
@@ -162,7 +164,7 @@ pub(crate) enum SetupError {
 /// The reason why PEM text cannot serve as a trust store.
 #[cfg(feature = "tls")]
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum InvalidCa {
+pub enum InvalidCa {
     #[error("there are no certificates to trust; `balsa-node ca` prints them")]
     Empty,
     #[error("the certificates are damaged: {0}")]

@@ -8,31 +8,31 @@ use std::sync::Arc;
 
 /// The only cluster that may serve a client.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ExpectedCluster {
+pub struct ExpectedCluster {
     /// The ID, which the clients of a process share, so that [`ExpectedCluster::accept`] reaches all of them.
     id: Arc<Mutex<String>>,
     /// The ID at the start of this process.
-    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the command line accepts clusters"))]
     initial_id: String,
     /// The name of the context that expects it.
-    pub(crate) context: Option<String>,
+    pub context: Option<String>,
     /// If set, the token goes only to the endpoints that have shown the cluster's ID, and these are the ones
     /// that have.
-    pub(crate) proven: Option<Arc<Mutex<HashSet<String>>>>,
+    pub proven: Option<Arc<Mutex<HashSet<String>>>>,
 }
 
 impl ExpectedCluster {
-    pub(crate) fn new(id: String) -> ExpectedCluster {
+    /// Expects the cluster `id`.
+    pub fn new(id: String) -> ExpectedCluster {
         ExpectedCluster { initial_id: id.clone(), id: Arc::new(Mutex::new(id)), ..ExpectedCluster::default() }
     }
 
-    pub(crate) fn id(&self) -> String {
+    /// Returns the ID of the cluster that is expected now.
+    pub fn id(&self) -> String {
         self.id.lock().clone()
     }
 
     /// Expects the cluster `id` from now on.
-    #[cfg(feature = "cli")]
-    pub(crate) fn accept(&self, id: String) {
+    pub fn accept(&self, id: String) {
         *self.id.lock() = id;
         if let Some(proven) = &self.proven {
             proven.lock().clear();
@@ -40,13 +40,12 @@ impl ExpectedCluster {
     }
 
     /// Returns whether the user has accepted the cluster `id` while this process ran.
-    #[cfg(feature = "cli")]
-    pub(crate) fn has_accepted(&self, id: &str) -> bool {
+    pub fn has_accepted(&self, id: &str) -> bool {
         self.id() == id && self.initial_id != id
     }
 
     /// Describes the problem if a response comes from another cluster.
-    pub(crate) fn mismatch(&self, endpoint: &str, headers: &HeaderMap) -> Option<String> {
+    pub fn mismatch(&self, endpoint: &str, headers: &HeaderMap) -> Option<String> {
         let expected = self.id();
         let found = headers.get(header::CLUSTER).and_then(|id| id.to_str().ok()).unwrap_or("none");
         (found != expected).then(|| match &self.context {

@@ -13,8 +13,7 @@ const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 const GROUP_BITS: u32 = 0o070;
 
 /// Gives a directory an ACL by which the owner and the group of `model` may read it as they may read `model`.
-#[cfg(feature = "cli")]
-pub(crate) fn admit_readers(model: &Metadata, directory: &Path) -> io::Result<()> {
+pub fn admit_readers(model: &Metadata, directory: &Path) -> io::Result<()> {
     const VERSION: u32 = 2;
     const NO_ID: u32 = u32::MAX;
     let reading = |shift: u32| (model.mode() >> shift & 0o5) as u16;
@@ -38,7 +37,7 @@ pub(crate) fn admit_readers(model: &Metadata, directory: &Path) -> io::Result<()
 
 /// Copies who may access the file at `path` to `new`, and returns what could not be copied. Apart from the
 /// writer, nobody gains access.
-pub(crate) fn copy(path: &Path, old: &Metadata, new: &File) -> io::Result<Vec<&'static str>> {
+pub fn copy(path: &Path, old: &Metadata, new: &File) -> io::Result<Vec<&'static str>> {
     // Only root can give a file away, but any member of a group can choose that group. The results are
     // checked below.
     let _ = fchown(new, None, Some(old.gid()));

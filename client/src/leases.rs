@@ -25,11 +25,8 @@ impl Client {
         self.keep_lease_within(lease, self.timeout()).await
     }
 
-    pub(crate) async fn keep_lease_within(
-        &self,
-        lease: u64,
-        timeout: Duration,
-    ) -> Result<LeaseAnswer, WriteError> {
+    #[doc(hidden)]
+    pub async fn keep_lease_within(&self, lease: u64, timeout: Duration) -> Result<LeaseAnswer, WriteError> {
         // A keep-alive is idempotent, so it needs no deduplication.
         let mut request = plain(Method::POST, format!("/v1/leases/{lease}/keepalive"), Retry::Idempotent);
         request.is_urgent = true;
@@ -62,12 +59,8 @@ impl Client {
 
     /// Returns whether the lock is held with this fencing token. The read is linearizable, and bypasses the
     /// client's connection queue.
-    pub(crate) async fn holds_lock(
-        &self,
-        name: &str,
-        token: u64,
-        timeout: Duration,
-    ) -> Result<bool, ReadError> {
+    #[doc(hidden)]
+    pub async fn holds_lock(&self, name: &str, token: u64, timeout: Duration) -> Result<bool, ReadError> {
         let mut request = plain(Method::GET, lock_target(name), Retry::Idempotent);
         request.is_urgent = true;
         let response =

@@ -30,7 +30,7 @@
 //! `retry` (the retry policy) and `session` (deduplication of writes). `transport` drives them over the pools
 //! in `connections`. The public API is in `client`, `request` (single keys), `range`, `txn`, `leases`,
 //! `watch`, `mirror`, `access` and `backup`. On top of it are [`recipes`] (locks and elections), [`failover`]
-//! (the failover test), [`mod@bench`] (the benchmark) and `cli`.
+//! (the failover test) and [`mod@bench`] (the benchmark). The command line tool is in the directory `cli`.
 //!
 //! A program that only talks to a cluster needs no features: `default-features = false` leaves out the
 //! command line tool, the benchmark, the failover test and TLS. For endpoints that begin with `https://`, add
@@ -86,8 +86,6 @@ pub mod recipes;
 
 #[cfg(feature = "bench")]
 pub mod bench;
-#[cfg(feature = "cli")]
-pub mod cli;
 #[cfg(feature = "failover")]
 pub mod failover;
 
@@ -108,3 +106,20 @@ pub use request::{Clear, Delete, Get, GetRaw, Put, Raw};
 pub use transport::ExactlyOnce;
 pub use txn::Txn;
 pub use watch::{Watch, WatchError, WatchEvent};
+
+/// The items that the command line tool needs beyond the API. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::atomic_file::{GROUP_READABLE, is_open_as, resolve_symlinks};
+    pub use crate::backup::verify_from;
+    pub use crate::client::{NodeStatus, with_json};
+    pub use crate::connections::{describe, direct_client};
+    pub use crate::credentials::{DEFAULTS, Defaults, Renew, Token, set_variable};
+    pub use crate::expected_cluster::ExpectedCluster;
+    pub use crate::file_access::{admit_readers, copy as copy_access};
+    pub use crate::lineage::{Identity, Lineage, keep_replaced};
+    pub use crate::retries::Failure;
+    pub use crate::transport::{
+        BufferedResponse, IDENTITY_PATH, Retry, STRAGGLER_WAIT, conflict, parse, plain, random, text,
+    };
+}

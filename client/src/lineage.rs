@@ -9,18 +9,19 @@ use std::path::Path;
 
 /// The IDs of the clusters that a client or a copy has followed, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Lineage(Vec<String>);
+pub struct Lineage(Vec<String>);
 
 /// A cluster's ID, with those of the clusters that it was restored or recovered from.
 #[derive(Clone, Debug)]
-pub(crate) struct Identity {
-    pub(crate) cluster: String,
+pub struct Identity {
+    /// The cluster's ID.
+    pub cluster: String,
     pub(crate) ancestors: Vec<String>,
 }
 
 impl Lineage {
     /// Returns the cluster that is followed at present.
-    pub(crate) fn current(&self) -> Option<&str> {
+    pub fn current(&self) -> Option<&str> {
         self.0.last().map(String::as_str)
     }
 
@@ -30,14 +31,14 @@ impl Lineage {
 
     /// Returns whether `found` is the current cluster, or may become it. A cluster that was left is never
     /// followed again, because alternating between two would lose writes.
-    pub(crate) fn admits(&self, found: &Identity) -> bool {
+    pub fn admits(&self, found: &Identity) -> bool {
         let is_descendant = found.ancestors.iter().any(|ancestor| self.contains(ancestor));
         self.current().is_none_or(|current| current == found.cluster)
             || (is_descendant && !self.contains(&found.cluster))
     }
 
     /// Makes `cluster` the current one.
-    pub(crate) fn follow(&mut self, cluster: &str) {
+    pub fn follow(&mut self, cluster: &str) {
         if self.current() != Some(cluster) {
             self.0.push(cluster.to_owned());
         }
@@ -61,7 +62,7 @@ impl fmt::Display for Lineage {
 impl Identity {
     /// Reads the headers of `/livez`. A node without a leader has no identity, because it may be a former
     /// member, or may not know its ancestors yet.
-    pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Identity> {
+    pub fn from_headers(headers: &HeaderMap) -> Option<Identity> {
         let text = |name| headers.get(name)?.to_str().ok();
         text(header::LEADER)?;
         let ancestors = text(header::ANCESTORS).unwrap_or_default().split_whitespace().map(str::to_owned);
@@ -71,7 +72,7 @@ impl Identity {
 
 /// Keeps a file that is about to be replaced under the name `copy`, because a restored cluster can be older
 /// than the file. A copy from an earlier attempt stays.
-pub(crate) fn keep_replaced(file: &Path, copy: &Path) -> io::Result<()> {
+pub fn keep_replaced(file: &Path, copy: &Path) -> io::Result<()> {
     match fs::hard_link(file.canonicalize()?, copy) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         // Some network file systems have no hard links.

@@ -53,7 +53,8 @@ pub struct Snapshot {
     /// The items, by their keys without the prefix.
     pub items: BTreeMap<String, Arc<Item>>,
     /// The ID of the cluster that had the items.
-    pub(crate) cluster: Option<String>,
+    #[doc(hidden)]
+    pub cluster: Option<String>,
 }
 
 /// The keys that change in a [`Mirror`]. Unlike a comparison of snapshots, this costs only as much as the

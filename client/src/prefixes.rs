@@ -29,7 +29,8 @@ impl Client {
     }
 
     /// Sets the rule of a prefix, or deletes it if `rule` is `None`.
-    pub(crate) async fn change_prefix_rule(
+    #[doc(hidden)]
+    pub async fn change_prefix_rule(
         &self,
         prefix: &str,
         rule: Option<&PrefixRule>,

@@ -188,7 +188,8 @@ pub struct DeleteRange {
 impl DeleteRange {
     /// Deletes the batch at the cursor of `total`, and adds the result to `total`, which has no cursor after
     /// the last batch. The outcome of an error concerns only this batch.
-    pub(crate) async fn next_batch(&self, total: &mut RangeDeleteAnswer) -> Result<(), WriteError> {
+    #[doc(hidden)]
+    pub async fn next_batch(&self, total: &mut RangeDeleteAnswer) -> Result<(), WriteError> {
         let mut query = self.query.clone();
         query.push(("one_batch", "true".to_owned()));
         if let Some(cursor) = &total.cursor {

@@ -9,14 +9,16 @@ const REJECTION_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The kinds of failures, by their severity.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Failure {
+pub enum Failure {
+    /// The cluster cannot be reached, or cannot serve the request now.
     Outage,
     /// Somebody must act, for example by replacing a token.
     Rejection,
 }
 
 impl Failure {
-    pub(crate) fn of(cause: &Cause) -> Failure {
+    /// Classifies the cause of a failed call.
+    pub fn of(cause: &Cause) -> Failure {
         match cause {
             Cause::Problem(problem) if problem.status < 500 => Failure::Rejection,
             Cause::Invalid(_) => Failure::Rejection,

@@ -10,9 +10,8 @@ mod cluster_check;
 mod hedged;
 mod silence;
 
-pub(crate) use cluster_check::{Binding, IDENTITY_PATH};
-#[cfg(feature = "cli")]
-pub(crate) use cluster_check::{STRAGGLER_WAIT, conflict};
+pub(crate) use cluster_check::Binding;
+pub use cluster_check::{IDENTITY_PATH, STRAGGLER_WAIT, conflict};
 
 use crate::boot_clock::BootInstant;
 use crate::connections::{Connections, Scheme, describe};
@@ -52,11 +51,11 @@ const CALLS_MAX: usize = 256;
 
 /// An HTTP request that is sent unchanged on every attempt.
 #[derive(Clone, Debug)]
-pub(crate) struct Request {
+pub struct Request {
     pub(crate) method: Method,
     /// The percent-encoded path and query.
     pub(crate) target: String,
-    pub(crate) headers: Vec<(&'static str, String)>,
+    pub headers: Vec<(&'static str, String)>,
     pub(crate) body: Bytes,
     pub(crate) retry: Retry,
     /// How long the node may hold the request, as when it waits for a lock. This time is added to the attempt
@@ -72,7 +71,7 @@ pub(crate) struct Request {
 
 /// The condition under which a request may be retried.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Retry {
+pub enum Retry {
     /// The request changes nothing, or repeating it is harmless.
     Idempotent,
     /// The cluster deduplicates the request by its session or idempotency key.
@@ -83,11 +82,12 @@ pub(crate) enum Retry {
 
 /// A successful response with its complete body.
 #[derive(Debug)]
-pub(crate) struct BufferedResponse {
-    pub(crate) headers: HeaderMap,
+pub struct BufferedResponse {
+    /// The response's headers.
+    pub headers: HeaderMap,
     pub(crate) body: Bytes,
     /// The endpoint that sent the response.
-    pub(crate) endpoint: String,
+    pub endpoint: String,
 }
 
 /// The outcome and the cause of a failed call.
@@ -95,7 +95,7 @@ pub(crate) type CallFailure = (Outcome, Cause);
 
 /// The state that all clones of a client share: connections, credentials, endpoints and sessions.
 #[derive(Debug)]
-pub(crate) struct Transport {
+pub struct Transport {
     connections: Connections,
     /// Completed once the endpoints' names are being resolved.
     prefetch: Once,
@@ -165,7 +165,7 @@ impl Transport {
     }
 
     /// Sends a request, retrying until it has a final result or `timeout` expires.
-    pub(crate) async fn call(
+    pub async fn call(
         self: &Arc<Self>,
         request: &Request,
         timeout: Duration,
@@ -382,7 +382,7 @@ impl Transport {
     }
 
     /// Returns the endpoints that this client was configured with.
-    pub(crate) fn given(&self) -> Vec<String> {
+    pub fn given(&self) -> Vec<String> {
         self.with_endpoints(|endpoints| endpoints.given_addresses().map(str::to_owned).collect())
     }
 
@@ -537,18 +537,18 @@ fn no_response(endpoint: &str, error: &reqwest::Error) -> Cause {
 }
 
 /// Parses a response body as JSON.
-pub(crate) fn parse<T: serde::de::DeserializeOwned>(response: &BufferedResponse) -> Result<T, Cause> {
+pub fn parse<T: serde::de::DeserializeOwned>(response: &BufferedResponse) -> Result<T, Cause> {
     serde_json::from_slice(&response.body)
         .map_err(|error| Cause::Foreign { endpoint: response.endpoint.clone(), what: error.to_string() })
 }
 
 /// Returns a header's value, or `None` if the header is missing or not ASCII text.
-pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }
 
 /// Returns 32 random bits from the operating system.
-pub(crate) fn random() -> u32 {
+pub fn random() -> u32 {
     // A failure to get random bits is fatal: a fixed fallback would do for retry jitter, but idempotency keys
     // must be unique.
     getrandom::u32().unwrap_or_else(|error| unreachable!("the system gives no randomness: {error}"))
@@ -566,7 +566,7 @@ pub enum ExactlyOnce {
 }
 
 /// Builds a request without headers or a body.
-pub(crate) fn plain(method: Method, target: String, retry: Retry) -> Request {
+pub fn plain(method: Method, target: String, retry: Retry) -> Request {
     Request {
         method,
         target,

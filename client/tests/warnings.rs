@@ -6,35 +6,31 @@
 use std::path::Path;
 
 /// The directories with the sources.
-const SOURCES: [&str; 4] = ["src", "wire/src", "python/src", "typescript/src"];
+const SOURCES: [&str; 4] = ["cli", "src", "python/src", "typescript/src"];
 /// The texts with which each language begins a warning.
 const MARKS: [&str; 4] = ["\"warning: ", "warn!(", "log.warning(", "emitWarning("];
 
 /// The number of warnings in each file, and their events.
 const EXPECTED: &[(&str, usize, &str)] = &[
+    ("cli/commands/exec.rs", 3, "a start from the cache, a failure after a change, and an unwritable cache"),
+    ("cli/commands/exec/rolling.rs", 1, "a failure after a change"),
+    ("cli/commands/exec/rolling/member.rs", 1, "the rollout has stopped"),
+    ("cli/commands/export.rs", 1, "a replaced file has lost its owner or its links"),
+    ("cli/commands/lock_holder.rs", 1, "the lock was lost after the command"),
+    ("cli/commands/login.rs", 2, "the issuer cannot revoke or renew a token"),
+    ("cli/commands/mod.rs", 1, "status has found another cluster"),
+    ("cli/commands/prefix_rules.rs", 2, "history was discarded, or cannot be listed"),
+    ("cli/commands/register/registration.rs", 1, "the key cannot be deleted"),
+    ("cli/commands/sync.rs", 2, "an outage, and a failed update"),
+    ("cli/commands/sync/hooks.rs", 2, "the process to reload is missing, or a command hangs"),
+    ("cli/commands/undo.rs", 1, "the store is short of space"),
+    ("cli/commands/usage.rs", 1, "a member has not responded"),
+    ("cli/process/service.rs", 1, "an outage, or unusable keys"),
+    ("cli/requests/kept_history.rs", 1, "a kept history is full"),
+    ("cli/requests/undo_space.rs", 2, "the store is short of space"),
     ("python/src/balsa/_cache.py", 2, "the cache cannot be read or written"),
     ("python/src/balsa/_leases.py", 1, "a lease cannot be revoked"),
     ("python/src/balsa/_retries.py", 2, "an outage or a denial, and its end"),
-    (
-        "src/cli/commands/exec.rs",
-        3,
-        "a start from the cache, a failure after a change, and an unwritable cache",
-    ),
-    ("src/cli/commands/exec/rolling.rs", 1, "a failure after a change"),
-    ("src/cli/commands/exec/rolling/member.rs", 1, "the rollout has stopped"),
-    ("src/cli/commands/export.rs", 1, "a replaced file has lost its owner or its links"),
-    ("src/cli/commands/lock_holder.rs", 1, "the lock was lost after the command"),
-    ("src/cli/commands/login.rs", 2, "the issuer cannot revoke or renew a token"),
-    ("src/cli/commands/mod.rs", 1, "status has found another cluster"),
-    ("src/cli/commands/prefix_rules.rs", 2, "history was discarded, or cannot be listed"),
-    ("src/cli/commands/register/registration.rs", 1, "the key cannot be deleted"),
-    ("src/cli/commands/sync.rs", 2, "an outage, and a failed update"),
-    ("src/cli/commands/sync/hooks.rs", 2, "the process to reload is missing, or a command hangs"),
-    ("src/cli/commands/undo.rs", 1, "the store is short of space"),
-    ("src/cli/commands/usage.rs", 1, "a member has not responded"),
-    ("src/cli/process/service.rs", 1, "an outage, or unusable keys"),
-    ("src/cli/requests/kept_history.rs", 1, "a kept history is full"),
-    ("src/cli/requests/undo_space.rs", 2, "the store is short of space"),
     ("src/retries.rs", 2, "an outage or a denial, and its end"),
     ("typescript/src/cache.ts", 2, "the cache cannot be read or written"),
     ("typescript/src/leases.ts", 1, "a lease cannot be revoked"),

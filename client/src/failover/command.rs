@@ -12,7 +12,7 @@ pub struct Command {
     strike: String,
     heal: Option<String>,
     /// Adjusts each shell's environment before it starts.
-    pub(crate) prepare: fn(&mut std::process::Command),
+    pub prepare: fn(&mut std::process::Command),
 }
 
 impl Command {

@@ -98,8 +98,8 @@ impl LockRequest {
 
     /// Ties the lock to a lease that the caller uses for nothing else. The caller revokes that lease if the
     /// lock request fails or is cancelled.
-    #[cfg(feature = "cli")]
-    pub(crate) fn dedicated_session(self, lease: &KeptLease) -> LockRequest {
+    #[doc(hidden)]
+    pub fn dedicated_session(self, lease: &KeptLease) -> LockRequest {
         LockRequest { is_lease_dedicated: true, ..self.session(lease) }
     }
 
@@ -376,7 +376,8 @@ impl Lock {
     }
 
     /// Resolves when the lock's guaranteed remaining time drops to `time`.
-    pub(crate) fn ends_within(&self, time: Duration) -> impl Future<Output = ()> + Send + 'static + use<> {
+    #[doc(hidden)]
+    pub fn ends_within(&self, time: Duration) -> impl Future<Output = ()> + Send + 'static + use<> {
         let lease = self.keep_alive.ends_within(time);
         let ownership = self.ownership.ends_within(time);
         async move {

@@ -87,7 +87,7 @@ impl Transport {
 
     /// Sends a read-only request to one endpoint, without retries. If the endpoint has several addresses,
     /// tries each until one connects.
-    pub(crate) async fn send_once(
+    pub async fn send_once(
         self: &Arc<Self>,
         endpoint: &str,
         request: &Request,

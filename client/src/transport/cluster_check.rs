@@ -24,10 +24,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 /// The path at which any node shows its cluster. Requests for it carry no token, and expect no cluster.
-pub(crate) const IDENTITY_PATH: &str = "/livez";
+pub const IDENTITY_PATH: &str = "/livez";
 /// After the first endpoint has responded to a survey, the others get as long again, plus this time. So a hung
 /// node causes only a brief delay.
-pub(crate) const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
+pub const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
 
 /// The clusters that may serve a client.
 #[derive(Debug)]
@@ -41,7 +41,6 @@ pub(crate) enum Binding {
         compared: OnceCell<()>,
     },
     /// All, for a command that reports on whatever the endpoints lead to.
-    #[cfg(feature = "cli")]
     Any,
 }
 
@@ -65,23 +64,21 @@ impl ExpectedCluster {
 
 impl Transport {
     /// Returns the ID of the cluster that requests name at present.
-    pub(crate) fn cluster(&self) -> Option<String> {
+    pub fn cluster(&self) -> Option<String> {
         match &self.binding {
             Binding::Expected(expected) => Some(expected.id()),
             Binding::First { lineage, .. } => lineage.lock().current().map(str::to_owned),
-            #[cfg(feature = "cli")]
             Binding::Any => None,
         }
     }
 
     /// Returns the cluster that a setting names, if any.
-    pub(crate) fn expected_cluster(&self) -> Option<&ExpectedCluster> {
+    pub fn expected_cluster(&self) -> Option<&ExpectedCluster> {
         if let Binding::Expected(expected) = &self.binding { Some(expected) } else { None }
     }
 
     /// Follows the clusters of a local copy that is in use, unless the client has reached a cluster already.
-    #[cfg(feature = "cli")]
-    pub(crate) fn start_with(&self, recorded: Lineage) {
+    pub fn start_with(&self, recorded: Lineage) {
         if let Binding::First { lineage, .. } = &self.binding {
             let mut lineage = lineage.lock();
             if lineage.current().is_none() {
@@ -171,14 +168,13 @@ impl Transport {
                 }
                 Ok(found == current)
             }
-            #[cfg(feature = "cli")]
             Binding::Any => Ok(true),
         }
     }
 
     /// Fails if the endpoints belong to several clusters. Otherwise, a client would use whichever responds
     /// first.
-    pub(crate) async fn compare_endpoints(self: &Arc<Self>, limit: Duration) -> Result<(), String> {
+    pub async fn compare_endpoints(self: &Arc<Self>, limit: Duration) -> Result<(), String> {
         if self.given().len() < 2 {
             return Ok(());
         }
@@ -213,7 +209,7 @@ impl Transport {
     ///
     /// Nodes without a leader are left out: after `recover`, former members may still run under the old cluster
     /// ID.
-    pub(crate) fn survey(
+    pub fn survey(
         self: &Arc<Self>,
         path: &str,
         wanted: usize,
@@ -304,7 +300,7 @@ fn unrelated(endpoint: &str, found: &str, own: &str) -> String {
 }
 
 /// Returns an error message if `clusters`, which maps endpoints to cluster IDs, contains different IDs.
-pub(crate) fn conflict(clusters: &BTreeMap<String, String>) -> Option<String> {
+pub fn conflict(clusters: &BTreeMap<String, String>) -> Option<String> {
     let (endpoint, cluster) = clusters.first_key_value()?;
     let (other_endpoint, other_cluster) = clusters.iter().find(|(_, other)| *other != cluster)?;
     Some(format!(
