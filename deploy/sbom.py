@@ -54,7 +54,7 @@ def component(package):
 
 
 def of_console(name, version, licence):
-    """A library that is vendored in node/src/console."""
+    """A library that is vendored in node/http/console."""
     purl = f"pkg:npm/{name}@{version}"
     license = {"licenses": [{"expression": licence}]}
     return {"type": "library", "bom-ref": purl, "name": name, "version": version, "purl": purl, **license}

@@ -30,7 +30,6 @@ pub static DEFAULTS: OnceLock<Defaults> = OnceLock::new();
 #[derive(Default)]
 pub struct Defaults {
     /// Applies unless `BALSA_CA` is set.
-    #[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "only TLS needs certificates"))]
     pub ca: Option<String>,
     /// Applies unless a variable gives a token.
     pub token_file: Option<String>,

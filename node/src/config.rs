@@ -10,9 +10,9 @@
 //! startup, with an error that gives its name, its value and the allowed values. This module opens no socket
 //! and no data directory.
 
-use crate::roles;
 use balsa_backup::{Location, Retention};
 use balsa_engine::status::ClusterId;
+use balsa_service::roles;
 use balsa_store::command::Role;
 use balsa_wire::address::{PEER_PORT, host_and_port, with_port};
 use balsa_wire::issuers::IssuerSettings;
@@ -257,7 +257,7 @@ settings! {
         console_hosts: String, "BALSA_CONSOLE_HOSTS", "NAME,...";
         /// Comma-separated origins whose web pages may use the HTTP API, such as `https://app.example.com`.
         /// Such a page has the rights of its token, or those of `anonymous`
-        allowed_origins: crate::origins::AllowedOrigins, "BALSA_ALLOWED_ORIGINS", "URL,...";
+        allowed_origins: balsa_service::origins::AllowedOrigins, "BALSA_ALLOWED_ORIGINS", "URL,...";
     }
 
     "Logging options" {

@@ -1,10 +1,10 @@
 //! The `dev` command: runs a cluster on this machine, with one process and one data directory per node.
 
 use crate::config::parser;
-use crate::container;
 use crate::data_dir::{DataDirLock, LockError, PID_FILE, cluster_key};
-use crate::http_call;
 use anyhow::{anyhow, bail};
+use balsa_service::container;
+use balsa_shell::http_call;
 use balsa_tls::{PeerTls, ca_certificates, new_key};
 use clap::Args;
 use hyper::Method;

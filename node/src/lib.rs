@@ -1,73 +1,25 @@
 //! The Balsa server: the library behind the `balsa-node` binary.
 //!
-//! A client request arrives at the HTTP or etcd API and passes through the shared service layer to the shell.
-//! The shell is the set of threads that run the Raft engine and perform its disk and network I/O:
+//! It reads the settings ([`config`]), opens the [data directory](data_dir), and becomes a member by
+//! bootstrapping, joining or [restoring](restore) a cluster ([`membership`], [`kubernetes`]). [`server`] then starts
+//! and stops the layers that serve requests, each of which is a crate:
 //!
 //! ```text
-//!   http, etcd ──► service ──► shell: balsa-engine, log, apply
-//!                                          ▲ ▼
-//!                                       balsa-peer
+//!   balsa-http, balsa-etcd ──► balsa-service ──► balsa-shell ──► balsa-engine
 //! ```
-//!
-//! [`server`] starts and stops these parts. The modules are listed in dependency order: each uses only those
-//! declared before it, which `tests/meta/imports` checks.
-
-pub mod origins;
-pub mod routes;
-
-mod roles;
-
-mod container;
-mod fair;
-mod http_call;
-mod pace;
-mod timeline;
-
-mod expiry;
-
-pub mod metrics;
-
-pub mod data_dir;
-
-pub mod recent;
-
-mod gossip;
-
-pub mod shell;
-
-pub mod watch;
-
-pub mod topology;
-
-pub mod service;
-
-pub mod http;
-
-pub mod etcd;
 
 pub mod config;
-
-pub mod logging;
-
-pub mod kubernetes;
-
-pub mod membership;
-
-mod parts;
-
-pub mod restore;
-
-mod scheduled_backups;
-
-pub mod server;
-
+pub mod data_dir;
 pub mod dev;
-
+pub mod kubernetes;
+pub mod logging;
+pub mod membership;
+mod parts;
 pub mod probe;
-
-pub mod throwaway;
-
-pub mod runtime;
-
 #[cfg(test)]
 mod reference;
+pub mod restore;
+pub mod runtime;
+mod scheduled_backups;
+pub mod server;
+pub mod throwaway;

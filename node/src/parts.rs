@@ -3,13 +3,13 @@
 use crate::config::Config;
 use crate::kubernetes::Api;
 use crate::membership::{Member, MembershipSettings};
-use crate::service::{ConnectionLimits, Console, Limits};
-use crate::shell::StreamSettings;
-use crate::watch::HubConfig;
 use balsa_engine::EngineConfig;
 use balsa_engine::stages::boot::BootConfig;
 use balsa_log::LogConfig;
 use balsa_peer::{Location, PeerConfig};
+use balsa_service::{ConnectionLimits, Console, Limits};
+use balsa_shell::threads::StreamSettings;
+use balsa_shell::watch::HubConfig;
 use balsa_store::access::ANONYMOUS;
 use balsa_store::{DiskOptions, StoreConfig};
 use balsa_tls::PeerTls;

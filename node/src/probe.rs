@@ -1,7 +1,7 @@
 //! The `ready` command: a health check for containers, whose image has no curl.
 
-use crate::http_call;
 use anyhow::bail;
+use balsa_shell::http_call;
 use hyper::Method;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;

@@ -4,9 +4,9 @@
 //! `BALSA_BLESS=1 cargo test -p balsa-node --lib reference`.
 
 use crate::config::ServeArgs;
-use crate::metrics::etcd_names::ETCD_NAMES;
-use crate::metrics::{GrpcType, Metrics};
 use balsa_engine::limit::Limit;
+use balsa_shell::metrics::etcd_names::ETCD_NAMES;
+use balsa_shell::metrics::{GrpcType, Metrics};
 use balsa_status::error::limit_code;
 use balsa_wire::problem::all_codes;
 use clap::Args;

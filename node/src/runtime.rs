@@ -6,10 +6,10 @@
 use crate::config::Config;
 use crate::dev::{self, DevArgs};
 use crate::kubernetes::pre_stop::{self, StopReason};
-use crate::shell::BLOCKING_THREADS_MAX;
 use crate::throwaway::Throwaway;
 use crate::{probe, server};
 use anyhow::anyhow;
+use balsa_shell::threads::BLOCKING_THREADS_MAX;
 use std::net::SocketAddr;
 use tokio::signal::unix::{SignalKind, signal};
 

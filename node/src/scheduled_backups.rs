@@ -9,13 +9,13 @@ mod attempt;
 mod report;
 
 use crate::config::Config;
-use crate::recent::now_ms;
-use crate::service::Service;
-use crate::shell::Arrival;
 use attempt::Attempt;
 use balsa_backup::{Ancestry, Capacity, Catalog, Destination, Error, Keys, Location, Schedule, notes};
 use balsa_engine::status::{MemberStatus, Phase, Status};
 use balsa_log::DiskDir;
+use balsa_service::Service;
+use balsa_shell::recent::now_ms;
+use balsa_shell::threads::Arrival;
 use report::Reporter;
 use std::convert::Infallible;
 use std::io;

@@ -40,13 +40,13 @@ use crate::config::Config;
 use crate::data_dir::{DataDirLock, LockError, identity};
 use crate::membership::{self, ControlCall, Member, MembershipSettings, WaitReason};
 use crate::restore::{BootstrapRestore, OldBackups};
-use crate::shell::{self, Arrival, Departure};
 use balsa_engine::Event;
 use balsa_engine::request::Unavailable;
 use balsa_engine::stages::boot::BootError;
 use balsa_engine::status::Status;
 use balsa_log::{DiskDir, RealDisk, SharedDisk};
 use balsa_peer::PeerHub;
+use balsa_shell::threads::{self, Arrival, Departure};
 use cluster_key::ClusterKey;
 use listeners::Listeners;
 use startup::start;
@@ -296,7 +296,7 @@ async fn reject_all(requests: &mut mpsc::Receiver<Arrival>) {
 
 /// The engine, peer connections and background tasks of a running member.
 struct Node {
-    engine: shell::Running,
+    engine: threads::Running,
     peers: Arc<PeerHub>,
     /// Receives a message when this node stops being a member.
     removed: mpsc::UnboundedReceiver<(Departure, Status)>,

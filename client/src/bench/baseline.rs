@@ -1,5 +1,5 @@
 //! The baseline server, which measures the overhead of HTTP itself. It reads the request body and returns
-//! 60 bytes, using the settings of the node's HTTP server (`node/src/http/connection.rs`), in a separate
+//! 60 bytes, using the settings of the node's HTTP server (`node/http/src/connection.rs`), in a separate
 //! process.
 //!
 //! The server exits when its standard input closes, so it never outlives its parent.

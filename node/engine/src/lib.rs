@@ -1,7 +1,7 @@
 //! The engine: a whole node as one deterministic state machine that turns [`Event`]s into [`Effect`]s.
 //!
 //! The [`Engine`] owns the Raft core, the pending writes and reads, the member directory and the cluster
-//! clock. It does no I/O and reads no clock. A driver, either the shell (`node/src/shell`) or the simulator,
+//! clock. It does no I/O and reads no clock. A driver, either the shell (`node/shell/src/threads`) or the simulator,
 //! feeds it events and executes its effects, so production and simulation run the same code. Disk work
 //! happens in three stages that are just as deterministic: [`log_stage`](stages::log_stage) persists entries, [`apply_stage`](stages::apply_stage)
 //! applies them (scheduled by [`apply_jobs`](stages::apply_jobs)), and [`flush_stage`](stages::flush_stage) writes applied state to disk in the

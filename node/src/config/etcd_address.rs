@@ -1,8 +1,8 @@
 //! The advertised address of the etcd API.
 
 use super::Config;
-use crate::etcd::with_port_offset;
 use balsa_engine::status::EtcdAddress;
+use balsa_etcd::with_port_offset;
 
 impl Config {
     /// Returns the address at which clients reach this node's etcd API.

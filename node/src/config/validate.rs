@@ -5,9 +5,9 @@
 
 use super::{Config, ConfigError, InitialPeers};
 use crate::data_dir::{identity, repair_work};
-use crate::roles;
-use crate::service::{Limits, TXN_BYTES_MAX};
 use balsa_backup::Location;
+use balsa_service::roles;
+use balsa_service::{Limits, TXN_BYTES_MAX};
 use balsa_store::access::{ADMINISTRATORS, ANONYMOUS};
 use balsa_store::{FEATURE_LEVEL, OLDEST_LEVEL};
 use balsa_wire::address::{host_and_port, of_endpoint, without_tls};

@@ -5,9 +5,9 @@
 //! converted. An ambiguous value such as `16M` is rejected with an error that gives both interpretations.
 
 use super::{InitialPeers, Issuers, LogFormat, Roles};
-use crate::origins::AllowedOrigins;
 use balsa_backup::{Location, Retention, parse_cluster};
 use balsa_engine::status::ClusterId;
+use balsa_service::origins::AllowedOrigins;
 use balsa_wire::address::{CLIENT_PORT, PEER_PORT, with_port};
 use balsa_wire::duration::parse_ms;
 use balsa_wire::secrets::masked;

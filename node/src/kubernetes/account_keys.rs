@@ -3,8 +3,8 @@
 use super::Api;
 use super::error::{ApiError, FileError};
 use crate::config::Config;
-use crate::service::{KeySource, ServiceAccounts};
 use balsa_log::DiskDir;
+use balsa_service::{KeySource, ServiceAccounts};
 use balsa_tls::jwt::ServiceAccountKeys;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};

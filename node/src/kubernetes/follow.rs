@@ -3,10 +3,10 @@
 use super::api::PatchOutcome;
 use super::decide::{Decision, NoChangeReason, StatefulSetLookup, decide};
 use super::{Api, ApiError};
-use crate::shell::Handle;
 use balsa_engine::request::{AdminError, AdminRequest};
 use balsa_engine::status::{ClusterId, Phase, Role, Status};
 use balsa_raft::Term;
+use balsa_shell::threads::Handle;
 use std::time::{Duration, Instant};
 
 /// Interval at which the leader reads its StatefulSet.

@@ -20,12 +20,12 @@
 //!   join the existing cluster instead of creating a second one.
 
 use crate::data_dir::identity::{Identity, InitialMember};
-use crate::service::FIRST_ENTRIES;
 use balsa_backup::Ancestry;
 use balsa_engine::directory::{Directory, Member};
 use balsa_engine::status::ClusterId;
 use balsa_raft::membership::Membership;
 use balsa_raft::{Entry, EntryKind, Index, NodeId, Raft};
+use balsa_service::FIRST_ENTRIES;
 use balsa_store::FIRST_LEVEL;
 use balsa_store::access::ANONYMOUS;
 use balsa_store::command::{self, Command, Operation, PutRole, SetFeatureLevel};

@@ -11,8 +11,8 @@ use super::bootstrap::ControlResponse;
 use super::control::hello;
 use super::join::identify;
 use super::member::MembershipSettings;
-use crate::shell::Handle;
 use balsa_engine::status::{ClusterId, Status};
+use balsa_shell::threads::Handle;
 use std::time::Duration;
 
 /// Interval between checks of the peers' cluster IDs.

@@ -1,10 +1,10 @@
 //! Converts the users and roles of an etcd snapshot. Entries without an exact equivalent are skipped and
 //! reported, so no user gains a permission.
 
-use crate::etcd::permissions::{ROOT, rule_of};
-use crate::roles::{check_name, check_user_name};
-use crate::service::is_supported_hash;
+use balsa_etcd::permissions::{ROOT, rule_of};
 use balsa_etcd_snapshot as etcd;
+use balsa_service::is_supported_hash;
+use balsa_service::roles::{check_name, check_user_name};
 use balsa_store::Access;
 use balsa_store::access::{ADMIN, ANONYMOUS};
 use balsa_store::command::{Permission, Role, Rule, User};
@@ -215,7 +215,7 @@ mod tests {
         users.into_iter().for_each(|user| conversion.add_user(user));
 
         let describe = |(name, role): (&String, &Role)| {
-            let prefixes: Vec<String> = role.allow.iter().map(crate::roles::prefix_of).collect();
+            let prefixes: Vec<String> = role.allow.iter().map(balsa_service::roles::prefix_of).collect();
             format!("{name} {prefixes:?} {}", role.members.join(","))
         };
         let expected = [

@@ -8,7 +8,7 @@ use super::etcd_access::Conversion;
 use super::progress::Progress;
 use crate::config::Config;
 use crate::data_dir::repair_work::ScratchDir;
-use crate::etcd::{TTL_SECONDS_MAX, TTL_SECONDS_MIN};
+use balsa_etcd::{TTL_SECONDS_MAX, TTL_SECONDS_MIN};
 use balsa_etcd_snapshot::{Authentication, Change, KeyValue, Snapshot, Summary, UNVERIFIED};
 use balsa_store::access::{ROLES_MAX, USERS_MAX};
 use balsa_store::command::{Value, is_client_lease_id, lease_of_id};

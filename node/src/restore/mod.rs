@@ -40,9 +40,9 @@ pub use set_aside::set_aside;
 
 use crate::data_dir::LockError;
 use crate::data_dir::identity::IdentityError;
-use crate::recent::now_ms;
 use balsa_engine::stages::boot::BootError;
 use balsa_log::LogError;
+use balsa_shell::recent::now_ms;
 use balsa_store::{ApplyError, HistoryError, StoreError};
 use balsa_wire::backup::BackupError;
 

@@ -2,7 +2,7 @@
 
 use super::{RepairError, backup_file};
 use crate::data_dir::repair_work::ScratchDir;
-use crate::timeline::{coverage, stamp_at};
+use balsa_shell::timeline::{coverage, stamp_at};
 use balsa_store::{DiskRows, SnapshotSink, Store, StoreConfig, StoreError, View};
 use balsa_wire::backup::Origin;
 use balsa_wire::time::{Moment, format_exactly};

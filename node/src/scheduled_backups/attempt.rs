@@ -1,11 +1,11 @@
 //! One scheduled backup: claim, upload, verification and retention.
 
 use crate::restore::download_into;
-use crate::service::{BackupStream, IncompleteBackup, Service};
 use balsa_backup::{
     Capacity, Catalog, ClaimName, Destination, Download, Error, ErrorKind, Keys, NewBackup, Retention,
     Schedule,
 };
+use balsa_service::{BackupStream, IncompleteBackup, Service};
 use balsa_store::SnapshotSink;
 use balsa_wire::backup::Header;
 use std::convert::Infallible;

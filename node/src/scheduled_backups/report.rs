@@ -3,13 +3,13 @@
 use super::NodeContext;
 use crate::config::Config;
 use crate::data_dir::backup_state::BackupState;
-use crate::recent::now_ms;
-use crate::service::{BackupReport, Service};
-use crate::shell::Arrival;
 use balsa_backup::{Backup, Error, ErrorKind, Location};
 use balsa_engine::Event;
 use balsa_engine::status::BackupTimes;
 use balsa_log::DiskDir;
+use balsa_service::{BackupReport, Service};
+use balsa_shell::recent::now_ms;
+use balsa_shell::threads::Arrival;
 use balsa_wire::backup_status::{BackupStatus, NewestBackup};
 use std::sync::Arc;
 use tokio::sync::mpsc;

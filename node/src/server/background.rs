@@ -3,15 +3,15 @@
 use crate::data_dir::addresses::Addresses;
 use crate::data_dir::identity::{self, Identity};
 use crate::membership::{self, ControlCall, JoinProgress, Member, MembershipSettings};
-use crate::metrics::Metrics;
-use crate::service::Service;
-use crate::shell::{self, Arrival, Handle};
 use balsa_engine::Event;
 use balsa_engine::request::AdminRequest;
 use balsa_engine::stages::boot;
 use balsa_engine::storage::Space;
 use balsa_log::DiskDir;
 use balsa_peer::{Inbound, PeerHub};
+use balsa_service::Service;
+use balsa_shell::metrics::Metrics;
+use balsa_shell::threads::{self, Arrival, Handle};
 use balsa_store::directory_bytes;
 use balsa_store::row_store::RowStore;
 use bytes::Bytes;
@@ -82,7 +82,7 @@ pub(super) async fn finish_bootstrap(dir: DiskDir, member: Member, settings: Mem
 /// Periodically copies the peer transport's counters to the metrics.
 pub(super) async fn count(hub: Arc<PeerHub>, inbound: Inbound, metrics: Arc<Metrics>) {
     loop {
-        shell::set_transport(&metrics, &hub.stats(), &inbound.stats());
+        threads::set_transport(&metrics, &hub.stats(), &inbound.stats());
         tokio::time::sleep(COUNT_INTERVAL).await;
     }
 }

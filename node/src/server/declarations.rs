@@ -11,11 +11,11 @@ mod rule_plan;
 
 use crate::config::Roles;
 use crate::kubernetes::{Api, ApiError};
-use crate::roles;
-use crate::service::{Error, RuleChange, Service};
-use crate::shell::Handle;
 use arc_swap::ArcSwap;
 use balsa_engine::status::{Phase, Role};
+use balsa_service::roles;
+use balsa_service::{Error, RuleChange, Service};
+use balsa_shell::threads::Handle;
 use balsa_store::access::ADMIN;
 use balsa_store::command::{self, Caller, Command, Operation, PutRole};
 use balsa_store::{Access, DECLARED_ROLES_LEVEL, Reader, View};

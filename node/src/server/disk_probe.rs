@@ -1,10 +1,10 @@
 //! Disk probe: a small synced write while the log is idle, so that status shows a slow or hung disk before a
 //! write needs it.
 
-use crate::metrics::Metrics;
-use crate::shell::Arrival;
 use balsa_engine::Event;
 use balsa_engine::health::PROBE_INTERVAL_MS;
+use balsa_shell::metrics::Metrics;
+use balsa_shell::threads::Arrival;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;

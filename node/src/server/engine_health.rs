@@ -1,7 +1,7 @@
 //! Engine state for health checks: whether the event loop is making progress, and how stale the local store
 //! may be.
 
-use crate::service::{AppliedAge, Probe};
+use balsa_service::{AppliedAge, Probe};
 use balsa_sys::since_boot;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

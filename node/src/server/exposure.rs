@@ -2,7 +2,7 @@
 
 use super::ServeError;
 use crate::config::Config;
-use crate::service::Service;
+use balsa_service::Service;
 use std::time::Duration;
 
 /// The interval at which a starting node checks whether it has caught up.
@@ -30,7 +30,7 @@ pub(super) async fn wait_until_exposed(config: &Config, service: &Service) -> Se
             tokio::time::sleep(INTERVAL).await;
         }
 
-        if service.exposure(&service.view()).is_some() {
+        if service.is_exposed() {
             return ServeError::Exposed(format!(
                 "authentication is disabled in this cluster, and other machines can connect to this node. To require \
                  credentials, give the clients theirs as in docs/operating/security.md, and then add \

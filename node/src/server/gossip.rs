@@ -1,11 +1,11 @@
-//! The task that samples this node's [gossip](crate::gossip), sends it to the other members and saves it.
+//! The task that samples this node's [gossip](balsa_service::gossip), sends it to the other members and saves it.
 
-use crate::gossip::Facts;
-use crate::service::Service;
 use balsa_engine::status::{MemberStatus, Status};
 use balsa_log::{DiskDir, durable_file};
 use balsa_peer::call_control;
 use balsa_raft::NodeId;
+use balsa_service::Service;
+use balsa_service::gossip::Facts;
 use balsa_tls::PeerTls;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

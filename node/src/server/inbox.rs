@@ -2,11 +2,11 @@
 //! batch with an undecodable frame is rejected.
 
 use crate::membership::ControlCall;
-use crate::shell::Arrival;
 use balsa_engine::snapshot_frame::SnapshotFrame;
 use balsa_engine::{Event, message};
 use balsa_peer::{Inbox, InvalidFrame};
 use balsa_raft::NodeId;
+use balsa_shell::threads::Arrival;
 use bytes::Bytes;
 use std::fmt::Display;
 use std::sync::Arc;

@@ -9,19 +9,16 @@ use super::engine_health::EngineHealth;
 use super::inbox::EngineInbox;
 use crate::config::Config;
 use crate::membership::ControlCall;
-use crate::metrics::Metrics;
-use crate::recent::Recent;
-use crate::service::{
-    ClientCertificates, Issuer, LocalAccess, Service, ServiceAccounts, ServiceParts, Spawn,
-};
-use crate::shell::{Arrival, ClientThreads, EventLoop, Fatal, Handle, Signal};
-use crate::topology::Locations;
-use crate::watch::Hub;
-use crate::{etcd, http};
 use arc_swap::ArcSwap;
 use balsa_engine::stages::boot::BootError;
 use balsa_engine::status::{Phase, Status};
 use balsa_peer::{Inbound, LocalIdentity, serve_peers};
+use balsa_service::topology::Locations;
+use balsa_service::{ClientCertificates, Issuer, LocalAccess, Service, ServiceAccounts, ServiceParts, Spawn};
+use balsa_shell::metrics::Metrics;
+use balsa_shell::recent::Recent;
+use balsa_shell::threads::{Arrival, ClientThreads, EventLoop, Fatal, Handle, Signal};
+use balsa_shell::watch::Hub;
 use balsa_store::{MemoryRows, Reader, Store, StoreConfig};
 use balsa_tls::PeerTls;
 use std::net::SocketAddr;
@@ -174,9 +171,15 @@ impl Listeners {
         let etcd = sockets.etcd.map(|listener| {
             let port_offset = etcd_port_offset(config, &listener);
             let shutdown = until_stopped(stopped.clone());
-            accept_runtime.spawn(etcd::serve(listener, service.clone(), port_offset, spawn.clone(), shutdown))
+            accept_runtime.spawn(balsa_etcd::serve(
+                listener,
+                service.clone(),
+                port_offset,
+                spawn.clone(),
+                shutdown,
+            ))
         });
-        let serving = http::serve(sockets.clients, service.clone(), spawn, until_stopped(stopped));
+        let serving = balsa_http::serve(sockets.clients, service.clone(), spawn, until_stopped(stopped));
         let clients = accept_runtime.spawn(serving);
 
         let inbox = EngineInbox::new(inputs.clone(), control);

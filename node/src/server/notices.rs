@@ -3,11 +3,11 @@
 
 use crate::data_dir::set_aside;
 use crate::membership::{self, JoinProgress, Member, MembershipSettings};
-use crate::shell::{Arrival, Handle};
 use balsa_engine::Event;
 use balsa_engine::evidence::NoticeKind;
 use balsa_log::DiskDir;
 use balsa_peer::Inbound;
+use balsa_shell::threads::{Arrival, Handle};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

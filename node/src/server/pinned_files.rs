@@ -2,9 +2,9 @@
 //! service's pins, which cancels them in time, and names them in every member's status.
 
 use super::notices::Notices;
-use crate::service::Service;
 use balsa_engine::evidence::NoticeKind;
 use balsa_engine::status::SpaceReport;
+use balsa_service::Service;
 use balsa_store::row_store::{PinEffect, RowStore};
 use std::sync::Arc;
 use std::time::Duration;

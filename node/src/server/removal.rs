@@ -6,9 +6,9 @@ use crate::data_dir::identity::{self, IdentityError};
 use crate::data_dir::set_aside;
 use crate::kubernetes;
 use crate::membership::{self, MembershipSettings};
-use crate::shell::Departure;
 use balsa_engine::status::Status;
 use balsa_log::DiskDir;
+use balsa_shell::threads::Departure;
 use std::time::Duration;
 use tokio::sync::mpsc;
 

@@ -6,11 +6,11 @@
 use super::notices::Notices;
 use crate::data_dir::identity::{self, Identity};
 use crate::data_dir::incarnation;
-use crate::shell::Arrival;
 use balsa_engine::Event;
 use balsa_engine::evidence::NoticeKind;
 use balsa_engine::stages::apply_stage;
 use balsa_log::{DiskDir, OpenError, Verifier};
+use balsa_shell::threads::Arrival;
 use std::time::Duration;
 use tokio::sync::mpsc;
 

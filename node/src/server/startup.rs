@@ -12,8 +12,7 @@ use crate::config::Config;
 use crate::data_dir::addresses::Addresses;
 use crate::data_dir::{identity, incarnation, last_flush};
 use crate::membership::{self, ControlCall, Member, MembershipSettings};
-use crate::shell::{self, Arrival, Departure, Wiring};
-use crate::{kubernetes, recent, scheduled_backups};
+use crate::{kubernetes, scheduled_backups};
 use balsa_engine::StartKind;
 use balsa_engine::directory::Directory;
 use balsa_engine::stages::boot::{self, BootConfig, BootError, Booted};
@@ -21,6 +20,8 @@ use balsa_engine::status::Status;
 use balsa_log::{DiskDir, Verifier};
 use balsa_peer::{LocalIdentity, PeerHub};
 use balsa_raft::{Index, Term};
+use balsa_shell::recent;
+use balsa_shell::threads::{self, Arrival, Departure, Wiring};
 use balsa_store::row_store::RowStore;
 use balsa_store::{StoreError, open_or_rebuild};
 use std::sync::Arc;
@@ -229,8 +230,8 @@ impl Startup<'_> {
         booted: Booted,
         boot_config: BootConfig,
         wiring: Wiring,
-    ) -> Result<shell::Running, ServeError> {
-        let engine = shell::start(booted, boot_config.engine, wiring, &mut self.listeners.event_loop);
+    ) -> Result<threads::Running, ServeError> {
+        let engine = threads::start(booted, boot_config.engine, wiring, &mut self.listeners.event_loop);
         let engine = engine.map_err(ServeError::rejected)?;
         self.listeners.engine_health.set_running();
 

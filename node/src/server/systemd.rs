@@ -5,9 +5,9 @@
 //! the first node of a new cluster would then never finish. With `WatchdogSec`, it pings the watchdog while
 //! the event loop is making progress, the same check as `/livez`.
 
-use crate::service::Probe;
 use arc_swap::ArcSwap;
 use balsa_engine::status::{Phase, Status};
+use balsa_service::Probe;
 use sd_notify::NotifyState;
 use std::sync::Arc;
 use std::time::Duration;

@@ -292,8 +292,7 @@ async fn a_watch_ends_before_the_first_event_that_its_caller_may_not_see() {
 
 #[tokio::test]
 async fn a_read_whose_token_expires_while_it_waits_is_rejected() {
-    let limits =
-        balsa_node::service::Limits { request_timeout: Duration::from_secs(60), ..Default::default() };
+    let limits = balsa_service::Limits { request_timeout: Duration::from_secs(60), ..Default::default() };
     let closed = SecureServer::start_with(Setup { limits, ..Setup::default() }).await;
     closed.caller("web", shop()).await;
     let short = closed.as_admin("POST", "/v1/tokens", r#"{"name":"web","ttl":"1s"}"#).await.json::<Value>();

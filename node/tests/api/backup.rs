@@ -3,7 +3,7 @@
 use super::client::TestResponse;
 use super::server::{self, EngineMode, Server};
 use balsa_engine::request::{ReadError, Unavailable};
-use balsa_node::service::Limits;
+use balsa_service::Limits;
 use balsa_store::{REVISION_JUMP_MIN, SnapshotSink};
 use balsa_wire::backup::{Header, Piece, Reader};
 use balsa_wire::problem::Code;

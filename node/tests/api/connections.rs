@@ -2,7 +2,7 @@
 
 use super::client::{read_to_end, send_bytes};
 use super::server::{EngineMode, Setup, eventually, start, start_with};
-use balsa_node::service::ConnectionLimits;
+use balsa_service::ConnectionLimits;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};

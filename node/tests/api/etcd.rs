@@ -17,7 +17,7 @@ use crate::client::{self, TestResponse};
 use crate::server::{EngineMode, Server, Setup, start, start_with};
 use balsa_engine::limit::Limit;
 use balsa_engine::request::{ReadError, Unavailable, WriteError};
-use balsa_node::service::{ConnectionLimits, Limits};
+use balsa_service::{ConnectionLimits, Limits};
 use balsa_wire::base64;
 use bytes::Bytes;
 use futures_util::future::join_all;

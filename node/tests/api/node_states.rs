@@ -6,7 +6,7 @@ use crate::client::{self, TestResponse};
 use crate::server::{EngineMode, Server, Setup, eventually, start_with};
 use balsa_engine::request::{Unavailable, WriteError};
 use balsa_engine::status::Phase;
-use balsa_node::service::ConnectionLimits;
+use balsa_service::ConnectionLimits;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::net::TcpStream;

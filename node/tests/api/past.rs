@@ -1,7 +1,7 @@
 //! Tests of MVCC history: reads at a past or future revision, and compaction.
 
 use super::server::{Setup, start, start_with};
-use balsa_node::service::Limits;
+use balsa_service::Limits;
 use balsa_wire::history::CompactAnswer;
 use balsa_wire::kv::Item;
 use balsa_wire::problem::{Code, Outcome};

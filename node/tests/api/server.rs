@@ -8,13 +8,12 @@ use balsa_engine::request::{
     AdminError, AdminReply, AdminRequest, MemberSummary, ReadError, Unavailable, WriteError,
 };
 use balsa_engine::status::{ClusterId, MemberStatus, Phase, Role, Status};
-use balsa_node::metrics::{Metrics, WriteStage};
-use balsa_node::service::{ConnectionLimits, Limits, Service, ServiceParts, Spawn};
-use balsa_node::shell::Signal;
-use balsa_node::shell::{Arrival, Handle};
-use balsa_node::watch::{Hub, HubConfig};
-use balsa_node::{etcd, http};
 use balsa_raft::{Index, NodeId, Term};
+use balsa_service::{ConnectionLimits, Limits, Service, ServiceParts, Spawn};
+use balsa_shell::metrics::{Metrics, WriteStage};
+use balsa_shell::threads::Signal;
+use balsa_shell::threads::{Arrival, Handle};
+use balsa_shell::watch::{Hub, HubConfig};
 use balsa_store::command::{Caller, Command, CommandResult, Expire, Operation, Reply, encode, stamp};
 use balsa_store::{FEATURE_LEVEL, MemoryRows, Store, StoreConfig};
 use balsa_tls::ClientTls;
@@ -210,8 +209,8 @@ pub(crate) async fn start_with(setup: Setup) -> Server {
         let mut stop = stop.subscribe();
         async move { drop(stop.wait_for(|stop| *stop).await) }
     };
-    tokio::spawn(etcd::serve(etcd_listener, Arc::clone(&service), 7, Arc::clone(&spawn), stopped()));
-    let served = tokio::spawn(http::serve(listener, service, spawn, stopped()));
+    tokio::spawn(balsa_etcd::serve(etcd_listener, Arc::clone(&service), 7, Arc::clone(&spawn), stopped()));
+    let served = tokio::spawn(balsa_http::serve(listener, service, spawn, stopped()));
     Server { address, etcd, engine, metrics, store: own_reader, handle, stop, served }
 }
 

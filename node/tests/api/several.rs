@@ -2,7 +2,7 @@
 
 use super::server::{EngineMode, Server, Setup, eventually, start, start_with};
 use balsa_engine::request::{Unavailable, WriteError};
-use balsa_node::service::Limits;
+use balsa_service::Limits;
 use balsa_store::command::{AcquireLock, CommandResult, GrantLease, LockQueued, Operation, Put, Reply};
 use balsa_wire::base64;
 use balsa_wire::kv::SessionAnswer;

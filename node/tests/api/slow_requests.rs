@@ -3,8 +3,8 @@
 
 use crate::client::{self, TestResponse};
 use crate::server::{EngineMode, Server, Setup, eventually, start_with};
-use balsa_node::service::Limits;
 use balsa_raft::NodeId;
+use balsa_service::Limits;
 use std::cell::RefCell;
 use std::sync::Once;
 use std::time::Duration;
@@ -33,7 +33,7 @@ async fn start(slow_request: Duration) -> Server {
     static SUBSCRIBER: Once = Once::new();
     SUBSCRIBER.call_once(|| {
         tracing_subscriber::fmt()
-            .with_env_filter("balsa_node=debug")
+            .with_env_filter("info,balsa_node::service=debug")
             .with_ansi(false)
             .with_writer(|| ThreadLog)
             .init()

@@ -2,8 +2,8 @@
 
 use super::server::{EngineMode, Server, Setup, eventually, start, start_with};
 use balsa_engine::request::{ReadError, Unavailable};
-use balsa_node::service::ConnectionLimits;
-use balsa_node::watch::HubConfig;
+use balsa_service::ConnectionLimits;
+use balsa_shell::watch::HubConfig;
 use balsa_wire::problem::Code;
 use balsa_wire::txn::RangeAnswer;
 use http_body_util::{BodyExt, Empty};

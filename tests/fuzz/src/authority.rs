@@ -2,7 +2,7 @@
 
 use crate::mutate;
 use crate::random::Random;
-use balsa_node::etcd::AuthorityFilter;
+use balsa_etcd::AuthorityFilter;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use tokio::io::AsyncReadExt;

@@ -3,7 +3,7 @@
 
 use super::rule_plan::{Declaration, RulePlan};
 use super::{INTERVAL, Keeper, SyncError};
-use crate::service::{DeclaredRules, RuleSet};
+use balsa_service::{DeclaredRules, RuleSet};
 use balsa_store::View;
 use std::time::Instant;
 

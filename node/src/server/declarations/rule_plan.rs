@@ -5,7 +5,7 @@
 //! and widening, narrowing or misspelling a prefix is no request to discard history. So a retired rule stays
 //! if its successor is rejected, or wants to keep history and would start with less.
 
-use crate::service::{RuleChange, RuleSet, overlap};
+use balsa_service::{RuleChange, RuleSet, overlap};
 use balsa_store::command::PrefixRule;
 use balsa_wire::prefixes as wire;
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use crate::access::SecureServer;
 use crate::client::{self, TestResponse};
 use crate::server::{EngineMode, Server, Setup, eventually, start, start_with};
 use balsa_engine::request::{ReadError, Unavailable};
-use balsa_node::service::Limits;
+use balsa_service::Limits;
 use balsa_store::command::{Compact, Operation, RevokeLease, lease_of_id};
 use http_body_util::Full;
 use prost::Message;

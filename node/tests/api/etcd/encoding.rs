@@ -4,7 +4,7 @@ use super::grpc::{Id, KeyValue, framed, open_with, unary};
 use super::{Swap, ask};
 use crate::client;
 use crate::server::{Setup, start, start_with};
-use balsa_node::service::Limits;
+use balsa_service::Limits;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;

@@ -4,7 +4,7 @@ use super::grpc::{call, connect, framed};
 use super::metrics::sum;
 use super::{ask, text};
 use crate::server::{Server, Setup, eventually, start_with};
-use balsa_node::service::Limits;
+use balsa_service::Limits;
 use http_body_util::{BodyExt, Full};
 use hyper::Response;
 use hyper::body::Incoming;

@@ -5,7 +5,7 @@ use super::{ask, text};
 use crate::server::{EngineMode, Server, Setup, start, start_with};
 use balsa_engine::limit::Limit;
 use balsa_engine::request::{Unavailable, WriteError};
-use balsa_node::service::Limits;
+use balsa_service::Limits;
 use http_body_util::Full;
 use serde_json::{Value, json};
 

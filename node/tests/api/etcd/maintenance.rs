@@ -5,7 +5,7 @@ use super::{ask, text};
 use crate::access::SecureServer;
 use crate::server::{Server, Setup, start, start_with};
 use balsa_engine::status::EtcdAddress;
-use balsa_node::service::Limits;
+use balsa_service::Limits;
 use balsa_wire::backup::Reader;
 use prost::Message;
 use serde_json::{Value, json};

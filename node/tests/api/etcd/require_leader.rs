@@ -3,8 +3,8 @@
 use super::grpc::{Id, KeyValue, framed, open_with, unary};
 use super::{ask, text};
 use crate::server::{EngineMode, Server, Setup, eventually, start_with};
-use balsa_node::service::Limits;
 use balsa_raft::NodeId;
+use balsa_service::Limits;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 

@@ -6,7 +6,7 @@ use crate::access::SecureServer;
 use crate::server::{EngineMode, Server, Setup, eventually, start, start_with};
 use balsa_engine::limit::Limit;
 use balsa_engine::request::{ReadError, Unavailable};
-use balsa_node::service::Limits;
+use balsa_service::Limits;
 use balsa_tls::{ClientTls, ClusterKeys, PeerTls, new_key};
 use bytes::Bytes;
 use prost::Message;

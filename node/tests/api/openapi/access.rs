@@ -1,8 +1,8 @@
 //! OpenAPI operations for roles and tokens.
 
 use super::operation::Operation;
-use balsa_node::http::query::{self, Param};
-use balsa_node::routes::Route;
+use balsa_http::query::{self, Param};
+use balsa_shell::routes::Route;
 use balsa_wire::problem::Code;
 use serde_json::{Value, json};
 

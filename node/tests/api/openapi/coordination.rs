@@ -2,8 +2,8 @@
 
 use super::operation::Operation;
 use super::parameters::number;
-use balsa_node::http::query::{self, Param};
-use balsa_node::routes::Route;
+use balsa_http::query::{self, Param};
+use balsa_shell::routes::Route;
 use balsa_wire::problem::Code;
 use serde_json::{Value, json};
 

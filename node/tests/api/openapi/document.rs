@@ -52,7 +52,7 @@ fn document() -> Value {
 
 mod tests {
     use super::*;
-    use balsa_node::routes::Route;
+    use balsa_shell::routes::Route;
     use balsa_wire::problem::all_codes;
     use std::path::Path;
 

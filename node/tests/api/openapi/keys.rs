@@ -2,8 +2,8 @@
 
 use super::operation::Operation;
 use super::schemas::reference;
-use balsa_node::http::query;
-use balsa_node::routes::Route;
+use balsa_http::query;
+use balsa_shell::routes::Route;
 use balsa_wire::problem::{Code, ExtraCode};
 use serde_json::{Value, json};
 

@@ -2,8 +2,8 @@
 
 use super::parameters;
 use super::schemas::reference;
-use balsa_node::http::query::Param;
-use balsa_node::routes::{Access, Route};
+use balsa_http::query::Param;
+use balsa_shell::routes::{Access, Route};
 use balsa_wire::problem::{About, AccessCode, CONTENT_TYPE, Code, ExtraCode, all_codes};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;

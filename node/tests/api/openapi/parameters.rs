@@ -1,9 +1,9 @@
 //! OpenAPI descriptions of path parameters, query parameters and headers.
 
 use super::schemas::{duration_pattern, key};
-use balsa_node::http::LAST_EVENT_ID;
-use balsa_node::http::TTL_MS;
-use balsa_node::http::query::Param;
+use balsa_http::LAST_EVENT_ID;
+use balsa_http::TTL_MS;
+use balsa_http::query::Param;
 use balsa_wire::header;
 use serde_json::{Value, json};
 
@@ -60,7 +60,7 @@ pub(super) fn of_path(path: &str) -> Vec<Value> {
 /// Returns the JSON schema of a key in the route `/{key}`, which excludes the reserved path names.
 fn root_key() -> Value {
     let mut schema = key();
-    let reserved: Vec<&str> = balsa_node::http::RESERVED.to_vec();
+    let reserved: Vec<&str> = balsa_http::RESERVED.to_vec();
     schema["not"] = json!({ "enum": reserved });
     schema
 }

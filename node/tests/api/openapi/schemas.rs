@@ -1,8 +1,8 @@
 //! JSON schemas, derived from the types in `balsa-wire` and extended with constraints that the derive macro
 //! cannot express.
 
-use balsa_node::http::LEASED_WAIT_MS_MAX;
-use balsa_node::http::TTL_MS;
+use balsa_http::LEASED_WAIT_MS_MAX;
+use balsa_http::TTL_MS;
 use balsa_store::access::{ADMINISTRATORS, ANONYMOUS};
 use balsa_store::command::{TXN_OPS_MAX, TXN_RANGE_ITEMS_MAX};
 use balsa_wire::{access, bulk, cluster, history, kv, leases, problem, recent, txn, usage};

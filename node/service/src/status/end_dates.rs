@@ -1,0 +1,85 @@
+//! The end dates of tokens and certificates, for status and the metrics.
+
+use crate::context::RequestContext;
+use crate::gossip::{Facts, Moment, TokenFacts};
+use crate::read::authorized_view::AuthorizedView;
+use crate::state::Service;
+use balsa_engine::status::Status;
+use balsa_shell::expiry::{self, Credential, Kind};
+use balsa_store::View;
+use balsa_wire::verdict::Finding;
+use std::time::Duration;
+
+/// A member whose store is older than this leaves the clients' credentials to the others.
+const STORE_AGE_MAX: Duration = Duration::from_secs(3);
+/// It still does for this long afterwards, until their gossip has arrived.
+const GOSSIP_WAIT: Duration = Duration::from_secs(15);
+
+impl Service {
+    /// Records that this node has created a token.
+    pub fn observe_new_token(&self, id: &str, ttl_ms: Option<u64>) {
+        let created = Some(Moment::now(&self.handle.status()));
+        let tokens = [(id.to_owned(), TokenFacts { created, ttl_ms, ..TokenFacts::default() })].into();
+        self.gossip.observe(Facts { tokens, ..Facts::default() });
+    }
+
+    /// Forgets the credentials that no longer matter, and updates the metrics about the others.
+    pub fn review_credentials(&self, status: &Status) {
+        let view = self.view();
+        if status.caught_up && view.damage().is_none() {
+            self.gossip.state().known.prune(view.access(), status);
+        }
+
+        // Each member exports its own certificates, so that an alert names the right one.
+        let all = self.credentials(&view, status);
+        let mut relied_on = expiry::relied_on(&all);
+        relied_on.retain(|credential| credential.slot.is_none_or(|slot| slot == status.slot));
+
+        let now_ms = balsa_shell::recent::now_ms().cast_signed();
+        for (at, kind) in Kind::ALL.into_iter().enumerate() {
+            let of_kind = || relied_on.iter().filter(|credential| credential.kind == kind);
+            let first_end_ms = of_kind().next().map_or(0, |first| now_ms.saturating_add(first.remaining_ms));
+            let due = of_kind().filter(|credential| credential.is_due()).count();
+
+            self.metrics.credential_ends[at].set(first_end_ms / 1_000);
+            self.metrics.credentials_expiring[at].set(i64::try_from(due).unwrap_or(i64::MAX));
+        }
+    }
+
+    fn credentials(&self, view: &View, status: &Status) -> Vec<Credential> {
+        self.gossip.sample(status);
+        let mut all = self.gossip.state().known.credentials(view.access(), status);
+
+        // A member that was away still has the credentials that were replaced, and lacks their successors.
+        let is_current = status.caught_up && view.damage().is_none() && (self.applied_age)() <= STORE_AGE_MAX;
+        let current_for = self.gossip.state().current_for(is_current);
+        let wait = if status.members.len() > 1 { GOSSIP_WAIT } else { Duration::ZERO };
+        if current_for.is_none_or(|time| time < wait) {
+            all.retain(|credential| credential.slot.is_some());
+        }
+        all
+    }
+}
+
+impl RequestContext {
+    /// Describes the credentials that expire soon or have expired, as far as the caller may know.
+    pub(crate) fn expiry_notes(&self, latest: &AuthorizedView<'_>, status: &Status) -> Vec<Finding> {
+        let caller = latest.caller();
+        let may_know = |credential: &Credential| {
+            credential.slot.is_some() || caller.rights().is_admin() || caller.name() == credential.name
+        };
+
+        let all = self.service.credentials(latest.view(), status);
+        let mut due = expiry::relied_on(&all);
+        due.retain(|credential| credential.is_due() && may_know(credential));
+
+        let mut notes = expiry::notes(&due);
+        if !caller.rights().is_admin() {
+            for note in notes.iter_mut().filter(|note| !note.steps.is_empty()) {
+                note.steps.clear();
+                note.sentence.push_str(" An administrator can create a new one.");
+            }
+        }
+        notes
+    }
+}
