@@ -19,7 +19,7 @@ pub(crate) enum Change {
 
 /// Returns the current state, if the caller is an administrator.
 pub(crate) async fn administrator_view(call: &Call) -> Result<View, EtcdError> {
-    Ok(call.linearizable_view(|caller| caller.check(Permission::Admin, ALL)).await?.into_view())
+    Ok(call.linearizable_view(|caller| caller.permit(Permission::Admin, ALL)).await?.into_view())
 }
 
 /// Checks that the caller may change roles and users, and that they would protect something.

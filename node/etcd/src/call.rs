@@ -4,7 +4,7 @@ use crate::error::EtcdError;
 use crate::idempotency;
 use crate::messages::ResponseHeader;
 use balsa_service::{
-    AccessError, Authorization, AuthorizedView, Caller, Consistency, Credentials, RequestContext,
+    AccessError, Authorization, AuthorizedView, Caller, Consistency, Credentials, Permit, RequestContext,
     RequestSummary, WriteOptions,
 };
 use balsa_store::command::{CommandResult, EtcdTxn, EtcdTxnDone, LeaseRevoked, Operation, RequestId};
@@ -123,18 +123,18 @@ impl Call {
 
     /// Returns a view of the store for a linearizable read, if the caller passes the permission check
     /// `authorize`.
-    pub(crate) async fn linearizable_view(
+    pub(crate) async fn linearizable_view<'a>(
         &self,
-        authorize: impl Fn(&Caller) -> Result<(), AccessError>,
+        authorize: impl Fn(&Caller) -> Result<Permit<'a>, AccessError>,
     ) -> Result<AuthorizedView<'_>, EtcdError> {
         self.read_view(Consistency::Linearizable, authorize).await
     }
 
     /// Returns a view of the store for a read, if the caller passes the permission check `authorize`.
-    pub(crate) async fn read_view(
+    pub(crate) async fn read_view<'a>(
         &self,
         consistency: Consistency,
-        authorize: impl Fn(&Caller) -> Result<(), AccessError>,
+        authorize: impl Fn(&Caller) -> Result<Permit<'a>, AccessError>,
     ) -> Result<AuthorizedView<'_>, EtcdError> {
         self.ensure_revision().await?;
 

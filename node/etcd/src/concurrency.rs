@@ -141,7 +141,7 @@ impl Observer {
             let response = if self.must_read {
                 self.read().await?
             } else {
-                match self.watch.next(&self.call, |caller| self.queue.check_read(caller)).await? {
+                match self.watch.next(&self.call, |caller| self.queue.check_read(caller).map(drop)).await? {
                     Wakeup::Events(events) => events.iter().find_map(|event| self.follow(event)),
                     Wakeup::Compacted => self.read().await?,
                 }

@@ -4,7 +4,7 @@
 
 use crate::call::Call;
 use crate::error::EtcdError;
-use balsa_service::{AccessError, Caller, Ending, Error, Update, Watch, WatchOptions};
+use balsa_service::{AccessError, Caller, Ending, Error, Permit, Update, Watch, WatchOptions};
 use balsa_shell::watch::{Event, Filter, RegisterError, WithoutQuorum};
 use balsa_store::View;
 use std::sync::Arc;
@@ -72,9 +72,9 @@ impl KeyWatch {
 
 /// Returns this node's latest state, if the caller's credentials are still valid and it passes the permission
 /// check `authorize`.
-pub(crate) fn authorized_view(
+pub(crate) fn authorized_view<'a>(
     call: &Call,
-    authorize: impl Fn(&Caller) -> Result<(), AccessError>,
+    authorize: impl Fn(&Caller) -> Result<Permit<'a>, AccessError>,
 ) -> Result<View, EtcdError> {
     let check = |caller: &Caller| {
         if caller.name() != call.context.caller.name() {

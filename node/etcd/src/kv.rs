@@ -32,7 +32,7 @@ pub(crate) const INLINE_BYTES_MAX: usize = 2 << 20;
 pub(crate) async fn view_for(call: &Call, txn: &EtcdTxn, is_stale: bool) -> Result<View, EtcdError> {
     call.context.trace.uses(keys_of_etcd_txn(txn));
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
-    Ok(call.read_view(consistency, |caller| caller.check_steps(txn)).await?.into_view())
+    Ok(call.read_view(consistency, |caller| caller.permit_txn(txn)).await?.into_view())
 }
 
 /// Runs a read-only KV operation whose result must fit into memory.
@@ -184,7 +184,7 @@ pub(crate) async fn txn(call: Arc<Call>, request: TxnRequest) -> Result<TxnRespo
 
 /// Handles etcd's `Compact`, which discards the history before a revision.
 pub(crate) async fn compact(call: Arc<Call>, request: CompactionRequest) -> Result<Done, EtcdError> {
-    let view = call.linearizable_view(|caller| caller.check(Permission::Admin, ALL)).await?.into_view();
+    let view = call.linearizable_view(|caller| caller.permit(Permission::Admin, ALL)).await?.into_view();
     call.context.audit();
 
     let newest = view.revision();

@@ -172,7 +172,7 @@ pub(crate) async fn time_to_live(
     call: Arc<Call>,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, EtcdError> {
-    let read = call.linearizable_view(|caller| caller.check(Permission::Anything, Scope::Any)).await?;
+    let read = call.linearizable_view(|caller| caller.permit(Permission::Anything, Scope::Any)).await?;
     let (view, caller) = read.into_parts();
     let header = call.header(view.revision());
     let number = lease_of_id(request.ID);
@@ -206,7 +206,7 @@ pub(crate) async fn time_to_live(
 
 /// Lists all leases.
 pub(crate) async fn list(call: Arc<Call>, _: Empty) -> Result<LeaseLeasesResponse, EtcdError> {
-    let read = call.linearizable_view(|caller| caller.check(Permission::Anything, Scope::Any)).await?;
+    let read = call.linearizable_view(|caller| caller.permit(Permission::Anything, Scope::Any)).await?;
     let leases = call.context.visible_leases(&read, 0, usize::MAX).await?;
     let leases = leases.iter().map(|lease| LeaseStatus { ID: lease_id(lease.number) }).collect();
     Ok(LeaseLeasesResponse { header: call.header(read.view().revision()), leases })

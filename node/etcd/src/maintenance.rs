@@ -138,7 +138,7 @@ pub(crate) async fn hash(call: Arc<Call>, _: Empty) -> Result<HashResponse, Etcd
 /// Handles etcd's `HashKV`, which returns the hash of the keys at a revision. All members have the same hash
 /// for it.
 pub(crate) async fn hash_kv(call: Arc<Call>, request: HashKVRequest) -> Result<HashKVResponse, EtcdError> {
-    let view = call.linearizable_view(|caller| caller.check(Permission::Read, ALL)).await?.into_view();
+    let view = call.linearizable_view(|caller| caller.permit(Permission::Read, ALL)).await?.into_view();
     let newest = view.revision();
     let revision = if request.revision > 0 { request.revision.unsigned_abs() } else { newest };
     view.check_revision(revision)?;

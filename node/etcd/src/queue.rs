@@ -13,7 +13,7 @@ use crate::error::EtcdError;
 use crate::key_watch::{KeyWatch, authorized_view};
 use crate::messages::LeaseGrantRequest;
 use crate::{kv, leases};
-use balsa_service::{AccessError, Caller, Error, release_as_node};
+use balsa_service::{AccessError, Caller, Error, Permit, release_as_node};
 use balsa_shell::watch::{Filter, Keys};
 use balsa_store::View;
 use balsa_store::access::{Scope, end_of_prefix};
@@ -65,8 +65,8 @@ impl Queue {
     }
 
     /// Checks that the caller may read all keys of the queue.
-    pub(crate) fn check_read(&self, caller: &Caller) -> Result<(), AccessError> {
-        caller.check(Permission::Read, (&self.span).into())
+    pub(crate) fn check_read(&self, caller: &Caller) -> Result<Permit<'_>, AccessError> {
+        caller.permit(Permission::Read, (&self.span).into())
     }
 
     /// Returns the key with the lowest create revision, and its value.
@@ -82,7 +82,7 @@ impl Queue {
         lease: i64,
         value: Option<Bytes>,
     ) -> Result<Acquired, EtcdError> {
-        call.context.authorize_if(|caller| self.check_read(caller)).await?;
+        call.context.authorize_if(|caller| self.check_read(caller).map(drop)).await?;
         let lease = lease_or_new(call, lease).await?;
 
         // The put runs in its own task, so that its outcome is known even if the call is cancelled. The
@@ -213,14 +213,15 @@ impl Waiter {
     }
 
     /// Checks that the caller may still read the queue and write its key.
-    fn check(&self, caller: &Caller) -> Result<(), AccessError> {
-        self.queue.check_read(caller)?;
-        caller.check(Permission::Write, Scope::One(&self.key))
+    fn check(&self, caller: &Caller) -> Result<Permit<'_>, AccessError> {
+        let permit = self.queue.check_read(caller)?;
+        caller.check(Permission::Write, Scope::One(&self.key))?;
+        Ok(permit)
     }
 
     /// Waits until the key is first, and returns a revision at which it was.
     async fn wait_until_first(&self) -> Result<u64, EtcdError> {
-        let authorize = |caller: &Caller| self.check(caller);
+        let authorize = |caller: &Caller| self.check(caller).map(drop);
         loop {
             let (predecessor, revision) = match self.position().await {
                 Ok((Position::First, revision)) => return Ok(revision),

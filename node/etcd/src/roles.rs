@@ -8,6 +8,7 @@ use crate::messages::{
     RevokePermissionRequest, RoleRequest, RolesResponse,
 };
 use crate::permissions::{ROOT, keys_of, permission_of, rule_of, shown_name, stored_name};
+use balsa_service::Permit;
 use balsa_store::Access;
 use balsa_store::access::{ADMIN, ALL};
 use balsa_store::command::{Permission, Role, Rule};
@@ -73,7 +74,7 @@ pub(crate) async fn get(call: Arc<Call>, request: RoleRequest) -> Result<Permiss
     let view = call
         .linearizable_view(|caller| {
             let is_member = caller.rights().roles().iter().any(is_requested);
-            if is_member { Ok(()) } else { caller.check(Permission::Admin, ALL) }
+            if is_member { Ok(Permit::NO_KEYS) } else { caller.permit(Permission::Admin, ALL) }
         })
         .await?
         .into_view();

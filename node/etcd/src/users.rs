@@ -10,7 +10,7 @@ use crate::messages::{
 };
 use crate::permissions::ROOT;
 use crate::roles;
-use balsa_service::{PASSWORD_BYTES_MAX, is_supported_hash};
+use balsa_service::{PASSWORD_BYTES_MAX, Permit, is_supported_hash};
 use balsa_store::Access;
 use balsa_store::access::{ADMIN, ALL};
 use balsa_store::command::{Permission, User};
@@ -188,9 +188,9 @@ pub(crate) async fn list(call: Arc<Call>, _: Empty) -> Result<UsersResponse, Etc
 pub(crate) async fn get(call: Arc<Call>, request: NamedRequest) -> Result<RolesResponse, EtcdError> {
     let name = request.name;
     let view = call
-        .linearizable_view(
-            |caller| if caller.name() == name { Ok(()) } else { caller.check(Permission::Admin, ALL) },
-        )
+        .linearizable_view(|caller| {
+            if caller.name() == name { Ok(Permit::NO_KEYS) } else { caller.permit(Permission::Admin, ALL) }
+        })
         .await?
         .into_view();
     check_exists(view.access(), &name)?;

@@ -443,7 +443,7 @@ impl Session {
 async fn current_revision(call: &Call, span: &Span, start: Start) -> Result<u64, EtcdError> {
     let context = &call.context;
     call.context.trace.uses(span.into());
-    let may_read = |caller: &Caller| caller.check(Permission::Read, span.into());
+    let may_read = |caller: &Caller| caller.permit(Permission::Read, span.into());
     // A client cannot resume a watch from revision 0, which means "now".
     let may_be_stale = || {
         !call.needs_leader

@@ -237,7 +237,9 @@ pub(crate) async fn list(context: RequestContext, head: RequestHead) -> Result<R
     let span = KeyInterval::from_prefix(&query.prefix.unwrap_or_default());
 
     let check = |caller: &Caller| {
-        caller.check(Permission::Read, span.scope()).or_else(|_| caller.check(Permission::Lock, span.scope()))
+        caller
+            .permit(Permission::Read, span.scope())
+            .or_else(|_| caller.permit(Permission::Lock, span.scope()))
     };
     let read = context.read_if(query.consistency, check).await?;
     let view = read.view();

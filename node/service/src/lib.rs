@@ -57,6 +57,7 @@ pub use read::backup::{BackupEnding, BackupStream, IncompleteBackup};
 pub use read::holdings::Holdings;
 pub use read::key_interval::KeyInterval;
 pub use read::long_reads::{IncompleteResponse, LongRead};
+pub use read::permit::Permit;
 pub use read::watch::{Ending, Permissions, Update, Watch, WatchOptions, Watcher};
 pub use state::BackupReport;
 pub use state::{AppliedAge, Console, Probe, Service, ServiceParts};

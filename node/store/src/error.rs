@@ -63,6 +63,9 @@ pub enum StoreError {
         /// The highest feature level that this build supports.
         known: u32,
     },
+    /// Not fatal: a [restricted](crate::View::restricted_to) view was used for other keys, which is a bug in its caller.
+    #[error("the request has tried to read keys that were not authorized")]
+    OutOfScope,
     /// Not fatal: the snapshot is not newer than the applied state, and was not installed.
     #[error("a snapshot at index {snapshot} is not newer than the applied index {applied}")]
     StaleSnapshot {

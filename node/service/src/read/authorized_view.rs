@@ -1,12 +1,14 @@
 //! The only route from a handler to the store's data.
 //!
 //! Roles are part of the store's state, so a read is safe only if its permission check and its data come from
-//! the same state. An [`AuthorizedView`] pairs the two. The unchecked state is private to the service.
+//! the same state. An [`AuthorizedView`] pairs the two, and reads only the keys that the check has covered. The
+//! unchecked state is private to the service.
 
 use crate::auth::access_error::AccessError;
 use crate::auth::caller::Caller;
 use crate::context::{Consistency, RequestContext};
 use crate::error::Error;
+use crate::read::permit::Permit;
 use balsa_store::View;
 use balsa_store::access::Scope;
 use balsa_store::command::Permission;
@@ -20,8 +22,8 @@ pub struct AuthorizedView<'a> {
 }
 
 impl AuthorizedView<'_> {
-    /// Returns the store's state. Whatever the permission check has not covered must be filtered with
-    /// [`Self::caller`].
+    /// Returns the store's state, which is [restricted](View::restricted_to) to the authorized keys. Listings of
+    /// leases, locks and prefix rules must be filtered with [`Self::caller`].
     pub fn view(&self) -> &View {
         &self.view
     }
@@ -36,12 +38,12 @@ impl AuthorizedView<'_> {
         self.age_ms
     }
 
-    /// Returns the state, for a read that needs no further check.
+    /// Returns the restricted state.
     pub fn into_view(self) -> View {
         self.view
     }
 
-    /// Returns the state and the caller, for a read that continues on another thread.
+    /// Returns the restricted state and the caller, for a read that continues on another thread.
     pub fn into_parts(self) -> (View, Caller) {
         (self.view, self.caller.into_owned())
     }
@@ -57,17 +59,17 @@ impl RequestContext {
         over: Scope<'a>,
     ) -> impl Future<Output = Result<AuthorizedView<'_>, Error>> {
         self.trace.uses(over);
-        self.read_if(consistency, move |caller| caller.check(can, over))
+        self.read_if(consistency, move |caller| caller.permit(can, over))
     }
 
     /// Waits until this node's state satisfies `consistency`, and returns it if the caller passes `check`
     /// there. The caller is also checked before the wait.
-    pub async fn read_if(
+    pub async fn read_if<'a>(
         &self,
         consistency: Consistency,
-        check: impl Fn(&Caller) -> Result<(), AccessError>,
+        check: impl Fn(&Caller) -> Result<Permit<'a>, AccessError>,
     ) -> Result<AuthorizedView<'_>, Error> {
-        self.authorize_if(&check).await?;
+        self.authorize_if(|caller| check(caller).map(drop)).await?;
         let age_ms = self.wait_for_consistency(consistency).await?;
         Ok(AuthorizedView { age_ms, ..self.view_if(check)? })
     }
@@ -75,14 +77,17 @@ impl RequestContext {
     /// Returns this node's latest state if the caller has the permission there. It does not wait, so it is for
     /// the later steps of a request.
     pub fn view_for(&self, can: Permission, over: Scope<'_>) -> Result<AuthorizedView<'_>, Error> {
-        Ok(self.view_if(|caller| caller.check(can, over))?)
+        Ok(self.view_if(|caller| caller.permit(can, over))?)
     }
 
     /// Returns this node's latest state if the caller passes `check` there, without waiting.
-    pub fn view_if<E>(&self, check: impl FnOnce(&Caller) -> Result<(), E>) -> Result<AuthorizedView<'_>, E> {
+    pub fn view_if<'a, E>(
+        &self,
+        check: impl FnOnce(&Caller) -> Result<Permit<'a>, E>,
+    ) -> Result<AuthorizedView<'_>, E> {
         let latest = self.latest();
-        check(latest.caller())?;
-        Ok(latest)
+        let permit = check(latest.caller())?;
+        Ok(AuthorizedView { view: permit.restrict(latest.view), ..latest })
     }
 
     /// Continues a read at a state that has reached `revision`, if the caller may read the keys in `over`

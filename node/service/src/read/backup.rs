@@ -10,6 +10,7 @@
 use crate::context::RequestContext;
 use crate::error::Error;
 use crate::limits::pins::{FilePin, PinKind};
+use crate::read::permit::Permit;
 use crate::state::Service;
 use balsa_backup::Ancestry;
 use balsa_engine::limit::Limit;
@@ -72,7 +73,7 @@ impl RequestContext {
     }
 
     fn authorize_backup(&self, access: &Access) -> Result<(), Error> {
-        self.view_if(|caller| caller.check_backup(access))?;
+        self.view_if(|caller| caller.check_backup(access).map(|()| Permit::NO_KEYS))?;
         Ok(())
     }
 }

@@ -6,4 +6,5 @@ pub(crate) mod holdings;
 pub(crate) mod key_hash;
 pub(crate) mod key_interval;
 pub(crate) mod long_reads;
+pub(crate) mod permit;
 pub(crate) mod watch;

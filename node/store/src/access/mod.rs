@@ -10,6 +10,7 @@
 
 pub(crate) mod effects;
 mod members;
+mod spans;
 
 pub use crate::command::{Identity, KUBERNETES, issuer_of};
 pub use members::group_member;
@@ -21,6 +22,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use bytes::Bytes;
 
 use self::members::Account;
+pub(crate) use self::spans::Spans;
 use crate::command::{
     AddToken, Caller, Claims, Conditional, EtcdDelete, EtcdOpKind, EtcdTxn, Forbidden, Limit, Operation,
     Permission, PutRole, RevokeTokens, Role, Rule, Span, Txn, TxnOpKind, TxnTest, User,
@@ -449,58 +451,6 @@ pub struct Rights {
     read: Spans,
     write: Spans,
     lock: Spans,
-}
-
-/// Sorted key ranges that neither overlap nor touch.
-#[derive(Clone, Debug, PartialEq, Default)]
-struct Spans(Vec<(Bytes, Option<Bytes>)>);
-
-impl Spans {
-    /// Returns the union of the key ranges that some rules cover.
-    fn of<'a>(rules: impl Iterator<Item = &'a Rule>) -> Spans {
-        let end = |rule: &Rule| match rule.prefix.as_bytes() {
-            key if rule.exact => Some([key, &[0]].concat().into()),
-            prefix => end_of_prefix(prefix),
-        };
-        let mut all: Vec<(Bytes, Option<Bytes>)> =
-            rules.map(|rule| (Bytes::from(rule.prefix.clone()), end(rule))).collect();
-        all.sort_by(|(one, _), (other, _)| one.cmp(other));
-
-        // Merge each range into the previous one if they overlap or touch. An end of `None` is unbounded.
-        let mut spans: Vec<(Bytes, Option<Bytes>)> = Vec::new();
-        for (start, end) in all {
-            match spans.last_mut() {
-                Some((_, None)) => break,
-                Some((_, last_end)) if last_end.as_ref().is_some_and(|last_end| start <= *last_end) => {
-                    let reaches_further = end.is_none() || end > *last_end;
-                    if reaches_further {
-                        *last_end = end;
-                    }
-                }
-                _ => spans.push((start, end)),
-            }
-        }
-        Spans(spans)
-    }
-
-    /// Returns the range that contains the key `start`.
-    fn span_from(&self, start: &[u8]) -> Option<&(Bytes, Option<Bytes>)> {
-        let after = self.0.partition_point(|(first, _)| &first[..] <= start);
-        self.0.get(after.checked_sub(1)?).filter(|(_, end)| end.as_ref().is_none_or(|end| start < &end[..]))
-    }
-
-    /// Returns whether the ranges cover a scope. They never touch, so one of them must cover all of it.
-    fn have(&self, over: &Scope<'_>) -> bool {
-        match over {
-            Scope::Any => !self.0.is_empty(),
-            Scope::One(key) => self.span_from(key).is_some(),
-            Scope::Range(start, end) => self.span_from(start).is_some_and(|(_, last)| match (last, end) {
-                (None, _) => true,
-                (Some(_), None) => false,
-                (Some(last), Some(end)) => end <= &&last[..],
-            }),
-        }
-    }
 }
 
 /// The keys on which a permission is required.

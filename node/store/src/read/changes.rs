@@ -87,6 +87,7 @@ impl View {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<Changes, HistoryError> {
+        self.check_keys(keys)?;
         self.check_readable(after)?;
         let wanted = |key: &[u8]| RangeBounds::<[u8]>::contains(&keys, key);
         Ok(ChangePage::new(after, keys, wanted, rows_max, bytes_max).read(self, last)?)
@@ -102,6 +103,7 @@ impl View {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<Changes, HistoryError> {
+        self.check_keys(ALL_KEYS)?;
         if after >= self.revision() || after < self.state.layers.flushed_through(self.revision()) {
             self.check_readable(after)?;
         }

@@ -28,7 +28,7 @@ impl View {
     pub fn is_held_through_etcd(&self, name: &Bytes) -> Result<bool, StoreError> {
         for (lease, key) in self.state.table.etcd_contenders(name) {
             // Only the etcd API writes values with an empty content type.
-            let value = self.get(&key)?;
+            let value = self.unrestricted().get(&key)?;
             if value.is_some_and(|value| value.lease == lease && value.content_type.as_deref() == Some("")) {
                 return Ok(true);
             }

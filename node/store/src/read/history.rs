@@ -74,6 +74,7 @@ impl View {
     }
 
     fn value_at(&self, key: &[u8], read_point: ReadPoint) -> Result<Option<Value>, StoreError> {
+        self.check_key(key)?;
         let found = self.state.layers.at(key, read_point.revision, Values::Wanted)?;
         Ok(found.filter(|row| row.is_live(read_point.clear)).map(Resolved::into_value))
     }
@@ -87,6 +88,7 @@ impl View {
         before: Option<Before>,
     ) -> Result<Option<Value>, HistoryError> {
         let Some(Before(at)) = before else { return self.get_at(key, revision - 1) };
+        self.check_key(key)?;
         let read_point = self.read_point(revision - 1)?;
         let found = layers::change_at(&*self.state.layers.row_store, key, at, Values::Wanted)?;
         Ok(found.filter(|row| row.is_live(read_point.clear)).map(Resolved::into_value))
@@ -111,6 +113,7 @@ impl View {
     }
 
     pub(super) fn scan_at<'a>(&'a self, revision: u64, scan: Scan<'a>) -> Result<LiveScan<'a>, HistoryError> {
+        self.check_keys((scan.start, scan.end))?;
         Ok(LiveScan::new(&self.state.layers, self.read_point(revision)?, scan)?)
     }
 

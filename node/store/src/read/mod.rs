@@ -15,6 +15,7 @@ pub(crate) mod range_cursor;
 mod related;
 pub(crate) mod revert;
 pub(crate) mod rewind;
+mod scope;
 mod stamps;
 pub(crate) mod summary;
 mod unchanged;

@@ -84,7 +84,7 @@ impl View {
         let position = Position { compacted: kept.floor, ..self.position() };
         let state =
             Published { layers, position, counts: Arc::default(), kept: Some(kept), ..(*self.state).clone() };
-        View { state: Arc::new(state) }
+        View { state: Arc::new(state), ..self }
     }
 
     /// If one rule keeps the history of all `keys`, returns how much more it takes before it discards any.

@@ -189,6 +189,7 @@ impl View {
         set: &[RangeInclusive<u64>],
         keys: KeyRange<'_>,
     ) -> Result<Vec<u64>, HistoryError> {
+        self.check_keys(keys)?;
         let mut related = Vec::new();
 
         // Search around the first few ranges and the last one.

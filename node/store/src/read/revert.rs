@@ -113,6 +113,7 @@ impl View {
         revert: Revert<'_>,
         from: &RevertPosition,
     ) -> Result<RevertBatch, HistoryError> {
+        self.check_keys(revert.keys)?;
         if from.oldest > 0 {
             self.check_readable(from.oldest - 1)?;
         }

@@ -79,6 +79,7 @@ impl View {
         revision: u64,
         mut sink: SnapshotSink,
     ) -> Result<(StagedSnapshot, Rewound), HistoryError> {
+        self.check_keys((Bound::Unbounded, Bound::Unbounded))?;
         assert_eq!(self.stats().durable_index, self.applied_index(), "the state is not flushed");
 
         // The sink needs its rows in ascending order, so the tables are written in the order of their

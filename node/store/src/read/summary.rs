@@ -59,6 +59,7 @@ impl View {
         limit: usize,
         wanted: impl Fn(&Summary) -> bool,
     ) -> Result<Summaries, HistoryError> {
+        self.check_keys(keys)?;
         self.check_readable(last)?;
         let mut items = Vec::new();
         let mut block = Vec::new();

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::history::Scan;
 use super::live_scan::LiveScan;
-use crate::access::Access;
+use crate::access::{Access, Spans};
 use crate::command::Value;
 use crate::error::StoreError;
 use crate::format::periods::HistorySize;
@@ -83,7 +83,7 @@ pub struct Reader {
 impl Reader {
     /// Returns the newest published state.
     pub fn view(&self) -> View {
-        View { state: self.published.load_full() }
+        View { state: self.published.load_full(), scope: None }
     }
 
     /// Returns the index of the last published log entry that changed roles or tokens ([`Position::access`]).
@@ -97,6 +97,8 @@ impl Reader {
 #[derive(Clone)]
 pub struct View {
     pub(crate) state: Arc<Published>,
+    /// The keys that this view may read, if it is [restricted](View::restricted_to).
+    pub(crate) scope: Option<Arc<Spans>>,
 }
 
 impl View {
@@ -169,6 +171,7 @@ impl View {
 
     /// Returns the state of a key, with or without its value, or `None` if it does not exist.
     pub(crate) fn find(&self, key: &[u8], values: Values) -> Result<Option<Value>, StoreError> {
+        self.check_key(key)?;
         let found = self.state.layers.newest(key, self.revision(), values)?;
         Ok(found.filter(|row| row.is_live(self.state.position.last_clear)).map(Resolved::into_value))
     }
@@ -204,6 +207,7 @@ impl View {
         end: Bound<&'a [u8]>,
         values: Values,
     ) -> Result<LiveScan<'a>, StoreError> {
+        self.check_keys((start, end))?;
         let read_point = ReadPoint { revision: self.revision(), clear: self.state.position.last_clear };
         LiveScan::new(&self.state.layers, read_point, Scan { values, ..Scan::new(start, end) })
     }

@@ -22,7 +22,7 @@ use crate::read::view::{Page, View};
 impl Store {
     /// Returns a view of the applied state, including changes that have not been published.
     pub(crate) fn applied_view(&self) -> View {
-        View { state: Arc::new(self.applied_state()) }
+        View { state: Arc::new(self.applied_state()), scope: None }
     }
 
     fn page_in(
