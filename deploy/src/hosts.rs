@@ -3,7 +3,7 @@
 
 use crate::context::Context;
 use crate::observed::Observed;
-use balsa_wire::verdict::topology::Domain;
+use balsa_diagnosis::topology::Domain;
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};

@@ -3,13 +3,12 @@
 
 use crate::backup_settings::BackupSettings;
 use crate::objects::split_image;
+use balsa_diagnosis::topology::Domain;
+use balsa_diagnosis::{Place, StatusFacts, plugin_command};
 use balsa_wire::access::RoleState;
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, Health, Member, MembershipKind, Role};
-use balsa_wire::verdict::topology::{Domain, MemberLocation, Topology};
-use balsa_wire::verdict::{
-    DISK_FILLING, Diagnostics, Fault, Finding, Place, Platform, Verdict, assess_quorum, plugin_command,
-};
+use balsa_wire::verdict::{Diagnostics, Fault, Finding, MemberLocation, Topology};
 use k8s_openapi::jiff::Timestamp;
 use std::collections::BTreeSet;
 
@@ -263,33 +262,21 @@ impl Observed {
         views.filter(|view| view.role == Role::Leader && view.leader.is_some()).max_by_key(|view| view.term)
     }
 
-    /// Assesses the quorum from one node's view, and from the hosts and zones that Kubernetes knows.
-    pub fn assess_quorum(&self, view: &ClusterAnswer) -> (Verdict, Vec<Finding>) {
-        let diagnostics = self.pod(view.slot).map(|pod| pod.diagnostics.clone()).unwrap_or_default();
-        let place = &self.place();
-        let platform = Platform { place, container_engine: None };
-        let (mut quorum, mut findings) = assess_quorum(view, &[], &diagnostics, platform);
-
-        // Only the node knows the sizes that explain a fault or a full disk.
-        let reported = self.pod(view.slot).map_or(&[][..], |pod| &pod.findings);
-        let has_fault =
-            |slot: u32| view.members.iter().any(|it| it.slot == slot && diagnostics.fault_of(it).is_some());
-        for finding in &mut findings {
-            let may_be_about_space =
-                finding.code == DISK_FILLING || matches!(finding.slots[..], [slot] if has_fault(slot));
-            let is_same = |other: &&Finding| other.code == finding.code && other.slots == finding.slots;
-            if let Some(explained) = reported.iter().find(is_same).filter(|_| may_be_about_space) {
-                finding.clone_from(explained);
-            }
-        }
-
+    /// Returns the facts in one node's view, with the hosts and zones that Kubernetes knows.
+    pub fn facts(&self, view: &ClusterAnswer) -> StatusFacts {
         let locate = |member: &Member| {
             let pod = self.pod(member.slot)?;
             Some(MemberLocation { id: member.id.clone(), host: pod.node.clone(), zone: pod.zone.clone() })
         };
-        let topology = Topology { members: view.members.iter().filter_map(locate).collect() };
-        findings.extend(topology.findings(view, &self.unused_domains, place, &mut quorum));
-        (quorum, findings)
+
+        let mut cluster = view.clone();
+        cluster.diagnostics = self.pod(view.slot).map(|pod| pod.diagnostics.clone()).unwrap_or_default();
+        cluster.topology = Topology { members: view.members.iter().filter_map(locate).collect() };
+        StatusFacts {
+            place: self.place(),
+            unused_domains: self.unused_domains.clone(),
+            ..StatusFacts::of(cluster)
+        }
     }
 
     /// Returns the fault of a member that responds, as the leader reports it.

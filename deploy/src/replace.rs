@@ -9,8 +9,9 @@ use crate::context::{Context, REPLACING};
 use crate::observed::{Observed, is_healthy_voter};
 use crate::progress::Progress;
 use crate::{Failure, Outcome};
+use balsa_diagnosis::FindingCode;
 use balsa_wire::cluster::{ClusterAnswer, Member, quorum_size};
-use balsa_wire::verdict::{Finding, INTEGRITY, Tone};
+use balsa_wire::verdict::{Finding, Tone};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::ListParams;
 use std::time::Duration;
@@ -103,7 +104,7 @@ fn integrity_finding(observed: &Observed, slot: u32) -> Option<&Finding> {
     let mut findings = observed.pods.iter().flat_map(|pod| &pod.findings);
     findings.find(|finding| {
         let warns_about_slot = finding.tone > Tone::Good && finding.slots == [slot];
-        finding.code == INTEGRITY && (finding.tone == Tone::Bad || warns_about_slot)
+        finding.code == FindingCode::IntegrityProblem && (finding.tone == Tone::Bad || warns_about_slot)
     })
 }
 
@@ -174,6 +175,8 @@ mod tests {
     use crate::objects::typed;
     use crate::sample::installation;
     use serde_json::json;
+
+    const INTEGRITY: &str = FindingCode::IntegrityProblem.name();
 
     #[track_caller]
     fn assert_rejected(observed: &Observed, slot: u32, words: &str) {
@@ -296,7 +299,7 @@ mod tests {
         assert_eq!(plan(&cordoned("0 1 2?"), 2, false), Ok(Step::ForceDelete));
 
         let mut unused_host = cordoned("0 1 2");
-        unused_host.unused_domains.push(balsa_wire::verdict::topology::Domain::Host);
+        unused_host.unused_domains.push(balsa_diagnosis::topology::Domain::Host);
         assert_eq!(plan(&unused_host, 2, true), Ok(Step::Delete));
 
         let mut shared_host = cordoned("0 1 2");

@@ -10,9 +10,10 @@ mod roles;
 pub(crate) use kubernetes::{SHARED_SERVICES_ADVICE, shared_services};
 
 use crate::observed::{Claim, Observed, Pod};
-use balsa_wire::backup_status::{BACKUP_OLD, BackupStatus};
+use balsa_diagnosis::{Diagnosis, FindingCode, is_note, merge};
+use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{Health, Member, MembershipKind};
-use balsa_wire::verdict::{self, AT_RISK, Fault, Tone, Verdict};
+use balsa_wire::verdict::{self, Fault, Tone, Verdict};
 use serde::Serialize;
 use std::fmt;
 
@@ -103,13 +104,13 @@ pub fn diagnose(observed: &Observed) -> Report {
     let backups =
         BackupStatus::merge(observed.pods.iter().filter(is_member).filter_map(|pod| pod.backups.as_ref()));
 
-    // Combine the leader's assessment of the quorum with the findings that each node reports.
-    let (quorum, reported) = leader.map(|view| observed.assess_quorum(view)).unzip();
-    let mut reported = reported.unwrap_or_default();
+    // Combine the diagnosis of the leader's view with the findings that each node reports.
+    let facts = leader.map(|view| observed.facts(view)).unwrap_or_default();
     let leader_first = leader.and_then(|view| observed.pod(view.slot)).into_iter().chain(&observed.pods);
     let reports = leader_first.map(|pod| (pod.ordinal, pod.findings.as_slice()));
-    verdict::merge(&mut reported, reports, backups.as_ref());
-    let mut verdict = quorum.map(|quorum| verdict::conclude(quorum, &mut reported));
+    let Diagnosis { verdict, findings: reported } =
+        merge(&facts.cluster, balsa_diagnosis::diagnose(&facts), reports, backups.as_ref());
+    let mut verdict = leader.map(|_| verdict);
 
     // Members that stop on request are no problem.
     let is_running = observed.set.as_ref().is_some_and(|set| set.replicas > 0);
@@ -140,14 +141,14 @@ pub fn diagnose(observed: &Observed) -> Report {
 /// Converts a finding of the nodes, and adds what Kubernetes knows about its cause.
 fn describe(finding: &verdict::Finding, observed: &Observed) -> Finding {
     // The operator's condition `Degraded` promises to show even the first failed backup.
-    if finding.code == BACKUP_OLD {
+    if finding.code == FindingCode::BackupOld {
         let next = backups::advice(&finding.sentence, observed);
         return Finding { severity: Severity::Warning, what: finding.sentence.clone(), next };
     }
 
-    let severity = if finding.is_note() {
+    let severity = if is_note(finding) {
         Severity::Note
-    } else if finding.tone == Tone::Bad || finding.code == AT_RISK {
+    } else if finding.tone == Tone::Bad || finding.code == FindingCode::QuorumAtRisk {
         Severity::Critical
     } else {
         Severity::Warning
@@ -303,7 +304,7 @@ mod tests {
         let report = diagnose(&observed);
         assert!(report.to_string().contains("note: Slots 0, 1 and 2 share the host kind."), "{report}");
         assert_eq!(report.severity(), Severity::Note);
-        observed.unused_domains.extend([balsa_wire::verdict::topology::Domain::Host; 2]);
+        observed.unused_domains.extend([balsa_diagnosis::topology::Domain::Host; 2]);
         let report = diagnose(&observed);
         assert!(report.to_string().contains("replace 2 --move`"), "{report}");
         assert_eq!(report.severity(), Severity::Warning);
@@ -311,10 +312,10 @@ mod tests {
 
     #[test]
     fn the_verdict_follows_the_findings_of_every_member_and_of_kubernetes() {
-        let warning = |code, slots| verdict::Finding {
+        let warning = |code: FindingCode, slots| verdict::Finding {
             tone: Tone::Warning,
             slots,
-            ..verdict::Finding::note(code, format!("{code}."), Vec::new())
+            ..code.note(format!("{code:?}."), Vec::new())
         };
         let summary = |observed: &Observed| {
             let report = diagnose(observed);
@@ -323,15 +324,16 @@ mod tests {
 
         let mut observed = installation(3, "0 1 2", Some(0));
         for pod in &mut observed.pods {
-            pod.findings.push(warning("BalsaQuotaFilling", vec![]));
+            pod.findings.push(warning(FindingCode::QuotaFilling, vec![]));
         }
-        observed.pods[2].findings.push(warning("BalsaLimitNear", vec![2]));
+        observed.pods[2].findings.push(warning(FindingCode::LimitNear, vec![2]));
         assert_eq!(summary(&observed), (2, Severity::Note, Tone::Good));
 
         let shared = Observed { same_selector: ["other".to_owned()].into(), ..observed.clone() };
         assert_eq!(summary(&shared), (3, Severity::Critical, Tone::Warning));
 
-        let diverged = verdict::Finding { tone: Tone::Bad, ..warning(verdict::INTEGRITY, vec![1]) };
+        let diverged =
+            verdict::Finding { tone: Tone::Bad, ..warning(FindingCode::IntegrityProblem, vec![1]) };
         observed.pods[1].findings.push(diverged);
         assert_eq!(summary(&observed), (3, Severity::Critical, Tone::Bad));
     }

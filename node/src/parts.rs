@@ -3,6 +3,7 @@
 use crate::config::Config;
 use crate::kubernetes::Api;
 use crate::membership::{Member, MembershipSettings};
+use balsa_diagnosis::Place;
 use balsa_engine::EngineConfig;
 use balsa_engine::stages::boot::BootConfig;
 use balsa_log::LogConfig;
@@ -14,7 +15,6 @@ use balsa_store::access::ANONYMOUS;
 use balsa_store::{DiskOptions, StoreConfig};
 use balsa_tls::PeerTls;
 use balsa_wire::address::host_and_port;
-use balsa_wire::verdict::Place;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;

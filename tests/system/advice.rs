@@ -34,7 +34,8 @@ pub(crate) fn is_slow_disk(finding: &Finding) -> bool {
 /// Waits until a node's verdict is good, or warns of nothing but a [slow disk](is_slow_disk).
 pub(crate) async fn wait_until_healthy(cluster: &Cluster, node: usize) -> Outcome<()> {
     let is_healthy = |outlook: &ClusterAnswer| {
-        let problems: Vec<_> = outlook.findings.iter().filter(|finding| !finding.is_note()).collect();
+        let problems: Vec<_> =
+            outlook.findings.iter().filter(|finding| !balsa_diagnosis::is_note(finding)).collect();
         match outlook.verdict.tone {
             Tone::Good => true,
             Tone::Warning => !problems.is_empty() && problems.into_iter().all(is_slow_disk),

@@ -8,7 +8,7 @@ use balsa_harness::failure::Outcome;
 use balsa_harness::http::Request;
 use balsa_harness::keys::KeyFiles;
 use balsa_harness::volume::MARK;
-use balsa_wire::verdict::{Finding, INTEGRITY, Step, Tone};
+use balsa_wire::verdict::{Finding, Step, Tone};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::os::unix::fs::FileExt;
@@ -33,8 +33,10 @@ async fn count(cluster: &Cluster, node: usize, prefix: &str) -> Outcome<u64> {
 async fn finding(cluster: &Cluster, node: usize, text: &str) -> Outcome<Finding> {
     let found = eventually(text, Duration::from_secs(60), async || {
         let Some(outlook) = outlook(cluster, node).await else { return Ok(None) };
-        let found =
-            outlook.findings.into_iter().find(|it| it.code == INTEGRITY && it.sentence.contains(text));
+        let found = outlook
+            .findings
+            .into_iter()
+            .find(|it| it.code == "BalsaIntegrityProblem" && it.sentence.contains(text));
         assert!(found.iter().all(|finding| finding.tone <= outlook.verdict.tone));
         Ok(found)
     });

@@ -5,8 +5,9 @@ use crate::args::{MemberArgs, MembersCommand};
 use crate::error::CliError;
 use crate::output::Output;
 use balsa_client::Client;
+use balsa_diagnosis::without_member;
 use balsa_wire::cluster::{AddMember, ClusterAnswer, Phase};
-use balsa_wire::verdict::{Tone, without_member};
+use balsa_wire::verdict::Tone;
 
 pub(super) async fn members(
     client: &Client,

@@ -12,10 +12,11 @@ use balsa_client::Client;
 use balsa_client::ReadError;
 use balsa_client::internal::NodeStatus;
 use balsa_client::internal::{BufferedResponse, Retry, parse, plain};
+use balsa_diagnosis::{Diagnosis, feature_level_advice, merge};
 use balsa_wire::address;
 use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{Health, Member, Phase, Role};
-use balsa_wire::verdict::{Finding, Tone, Verdict, conclude, feature_level_advice, merge, quorum_of};
+use balsa_wire::verdict::{Finding, Tone, Verdict};
 use reqwest::Method;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,7 +63,7 @@ pub(super) async fn status(client: &Client, output: &Output, args: StatusArgs) -
         // Complete the report with what only the other nodes know.
         let keys: ClusterKeys = poll.responses.iter().chain([&report]).filter_map(keys_of).collect();
         let backups: Backups = poll.responses.iter().chain([&report]).filter_map(backups::of).collect();
-        let (verdict, findings) = merged_verdict(&report, &poll.responses, &backups);
+        let Diagnosis { verdict, findings } = diagnose_cluster(&report, &poll.responses, &backups);
 
         // JSON output is the node's response, and must agree with the exit code.
         report.raw["verdict"] = serde_json::json!(verdict);
@@ -293,7 +294,7 @@ fn describe_keys(members: &[Member], keys: &ClusterKeys, rejecting: &BTreeSet<St
 }
 
 /// Returns the verdict and the findings of `report`, completed by the other members of its cluster.
-fn merged_verdict(report: &NodeStatus, all: &[NodeStatus], backups: &Backups) -> (Verdict, Vec<Finding>) {
+fn diagnose_cluster(report: &NodeStatus, all: &[NodeStatus], backups: &Backups) -> Diagnosis {
     let is_member =
         |it: &&NodeStatus| it.state.phase == Phase::Running && it.state.cluster == report.state.cluster;
     let members: BTreeMap<u32, &[Finding]> = all
@@ -302,9 +303,8 @@ fn merged_verdict(report: &NodeStatus, all: &[NodeStatus], backups: &Backups) ->
         .map(|member| (member.state.slot, member.state.findings.as_slice()))
         .collect();
 
-    let mut findings = report.state.findings.clone();
-    merge(&mut findings, members, BackupStatus::merge(backups.values()).as_ref());
-    (conclude(quorum_of(&report.state, report.state.verdict.clone()), &mut findings), findings)
+    let own = Diagnosis { verdict: report.state.verdict.clone(), findings: report.state.findings.clone() };
+    merge(&report.state, own, members, BackupStatus::merge(backups.values()).as_ref())
 }
 
 /// Starts the title with the cluster's name, if it has one.
@@ -329,7 +329,7 @@ fn print_verdict(output: &Output, report: &NodeStatus, verdict: &Verdict, findin
     if is_unused {
         lines.push("It is ready for its first key: balsa put hello world".to_owned());
     }
-    let advice = feature_level_advice(&report.state).filter(|_| verdict.tone == Tone::Good);
+    let advice = feature_level_advice(&report.state, "balsa").filter(|_| verdict.tone == Tone::Good);
     lines.extend(advice.clone());
 
     let summary = lines.iter().map(|line| output.escaped(line)).collect::<Vec<_>>().join("\n");
@@ -446,7 +446,7 @@ mod tests {
             let mut other = with_finding(report("other", phase, "follower", 1, None), json!([finding]));
             other.state.cluster = Some(cluster.to_owned());
 
-            let (_, findings) = merged_verdict(&leader, &[other], &Backups::new());
+            let findings = diagnose_cluster(&leader, &[other], &Backups::new()).findings;
             assert_eq!(findings.iter().any(|finding| finding.code == CODE), is_added, "{phase} in {cluster}");
         }
     }

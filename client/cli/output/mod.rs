@@ -516,7 +516,8 @@ fn member_table(state: &ClusterAnswer, colours: bool) -> String {
     let ClusterAnswer { members, findings, diagnostics, .. } = state;
     let rows = members.iter().map(|member| {
         let role = if member.leader { "leader".to_owned() } else { name(&member.membership) };
-        let is_healing = findings.iter().any(|finding| finding.is_healing(member.slot));
+        let is_healing =
+            findings.iter().any(|finding| balsa_diagnosis::notice::is_healing(finding, member.slot));
 
         // The API calls a member unreachable even if it responds, and only has a fault.
         let health = match diagnostics.fault_of(member) {

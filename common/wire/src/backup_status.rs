@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The code of the health finding about scheduled backups, and the name of the corresponding alert.
-pub const BACKUP_OLD: &str = "BalsaBackupOld";
 /// The number of intervals without a backup after which backups count as overdue. The alert uses the same
 /// threshold.
 pub const OVERDUE_INTERVALS: u64 = 3;
@@ -59,33 +57,5 @@ impl BackupStatus {
     /// Returns whether [`OVERDUE_INTERVALS`] have passed without a verified backup.
     pub fn is_overdue(&self) -> bool {
         self.age_ms > self.interval_ms.saturating_mul(OVERDUE_INTERVALS)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_error_is_reported_at_once_and_silence_after_three_intervals() {
-        let sentence = |status: &BackupStatus| status.finding().map(|finding| finding.sentence);
-        let mut status = BackupStatus {
-            destination: "/b".into(),
-            interval_ms: 1_000,
-            age_ms: 3_000,
-            ..BackupStatus::default()
-        };
-        assert_eq!(sentence(&status), None);
-        status.age_ms = 4_000;
-        assert_eq!(
-            sentence(&status).unwrap(),
-            "Scheduled backups to /b are overdue. This node knows of no backup."
-        );
-        (status.age_ms, status.newest, status.error) =
-            (2_000, Some(NewestBackup::default()), Some("full".into()));
-        assert_eq!(
-            sentence(&status).unwrap(),
-            "Scheduled backups have a problem: full. The newest backup is 2 s old."
-        );
     }
 }

@@ -4,10 +4,10 @@
 
 use crate::access::Security;
 use crate::backup_status::BackupStatus;
-use crate::health::{Diagnostics, Finding, Standing, Topology, Verdict};
 use crate::history::HistoryStatus;
 use crate::kv::present;
 pub use crate::problem::Check;
+use crate::verdict::{Diagnostics, Finding, Standing, Topology, Verdict};
 use serde::{Deserialize, Serialize};
 
 /// The lowest feature level at which a cluster, or a backup of it, can contain roles and tokens.

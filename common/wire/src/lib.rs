@@ -1,7 +1,7 @@
 //! The request and response types of Balsa's HTTP API, shared by the node and the client.
 //!
-//! This crate contains only types, constants and formats. It does no network I/O and has no retry or store
-//! logic.
+//! This crate contains types, constants and formats, and the checks of the settings that all programs read. It does
+//! no network I/O and has no retry or store logic.
 //!
 //! - [`kv`]: responses for single keys and sessions
 //! - [`txn`]: transactions and range reads
@@ -15,7 +15,7 @@
 //! - [`revisions`]: sets of revisions
 //! - [`time`], [`zone`]: times, and those that are typed without a zone
 //! - [`cluster`]: cluster status and membership changes
-//! - [`verdict`]: the health assessment derived from the cluster status
+//! - [`verdict`]: the cluster's health, and the findings behind it
 //! - [`recent`]: a node's recent load, latency and events
 //! - [`problem`]: error responses (RFC 9457) and their stable codes
 //! - [`repair`]: the JSON output of `balsa-node recover` and `balsa-node restore`
@@ -42,7 +42,6 @@ pub mod cluster;
 pub mod duration;
 pub mod environment;
 pub mod header;
-mod health;
 pub mod history;
 pub mod issuers;
 pub mod kv;

@@ -2,8 +2,8 @@
 
 use super::{Finding, Severity, backups, roles};
 use crate::observed::{Claim, Observed, Pod, Set, stuck_pod_advice};
+use balsa_diagnosis::feature_level_advice;
 use balsa_wire::cluster::{ClusterAnswer, MembershipKind, Phase, quorum_size};
-use balsa_wire::verdict::feature_level_advice_for;
 
 pub(crate) const SHARED_SERVICES_ADVICE: &str = "Requests reach either cluster, so each may have writes that the other lacks. \
      Back up both, and then remove one or scale it to zero.";
@@ -267,7 +267,7 @@ fn with_leader(observed: &Observed, leader: &ClusterAnswer, replicas: u32, found
     }
 
     let cli = format!("kubectl -n {} exec {}-0 -- /balsa", observed.namespace, observed.name);
-    if let Some(advice) = feature_level_advice_for(leader, &cli) {
+    if let Some(advice) = feature_level_advice(leader, &cli) {
         found.add(Severity::Note, advice, "");
     }
 

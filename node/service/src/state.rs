@@ -21,6 +21,7 @@ use crate::telemetry::trace::{Notes, RequestSummary, RequestTrace, SlowLog};
 use crate::telemetry::traffic::TrafficLog;
 use crate::topology::Locations;
 use arc_swap::{ArcSwap, ArcSwapOption};
+use balsa_diagnosis::Place;
 use balsa_engine::limit::Limit;
 use balsa_engine::status::{BackupTimes, Status};
 use balsa_shell::fair::{Budget, Holder};
@@ -32,7 +33,6 @@ use balsa_store::{Reader, View};
 use balsa_tls::ClientTls;
 use balsa_wire::backup_status::{BackupStatus, NewestBackup};
 use balsa_wire::usage::{Load, NodeTraffic};
-use balsa_wire::verdict::{Finding, Place};
 use bytes::Bytes;
 use hyper::header::{HeaderMap, HeaderValue};
 use std::sync::Arc;
@@ -80,11 +80,11 @@ impl BackupReport {
         status
     }
 
-    /// Returns the health finding about backups, given what the other members know of them.
-    pub(crate) fn finding(&self, peers: &[BackupTimes], now_ms: u64) -> Option<Finding> {
+    /// Returns the status at `now_ms`, given what the other members know of the backups.
+    pub(crate) fn with_peers(&self, peers: &[BackupTimes], now_ms: u64) -> Option<BackupStatus> {
         let mut views = vec![self.at(now_ms)];
         views.extend(peers.iter().map(|peer| self.with_times_of(peer).at(now_ms)));
-        BackupStatus::merge(views.iter())?.finding()
+        BackupStatus::merge(views.iter())
     }
 
     /// Returns this report with a peer's times, which are all that members share about backups.

@@ -3,12 +3,12 @@
 use crate::topology::Locations;
 use crate::{ConnectionLimits, Console, Limits, Service, ServiceParts};
 use arc_swap::ArcSwap;
+use balsa_diagnosis::Place;
 use balsa_shell::metrics::Metrics;
 use balsa_shell::recent::Recent;
 use balsa_shell::threads::Handle;
 use balsa_shell::watch::{Hub, HubConfig};
 use balsa_store::{MemoryRows, Store, StoreConfig};
-use balsa_wire::verdict::Place;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

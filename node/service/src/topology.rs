@@ -1,11 +1,12 @@
 //! The members' hosts and zones. Each member tells its peers its own in the handshake of their streams.
 
+use balsa_diagnosis::topology::Domain;
 use balsa_engine::status::{MemberStatus, Status};
 use balsa_peer::{Inbound, Location};
 use balsa_shell::metrics::Metrics;
 use balsa_shell::threads::Handle;
 use balsa_wire::cluster::StoreState;
-use balsa_wire::verdict::topology::{Domain, MemberLocation, Topology};
+use balsa_wire::verdict::{MemberLocation, Topology};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,17 +43,16 @@ impl Locations {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let status = handle.status();
-            // Only the membership matters here, so the state of the store is a placeholder.
-            let store = StoreState { applied_index: 0, revision: 0, digest: String::new() };
-            let seen = balsa_status::describe(&status, store);
-            let topology = self.of(&status);
+            // Only the members matter here, so the state of the store is a placeholder.
+            let mut cluster = balsa_status::describe(&status, StoreState::default());
+            cluster.topology = self.of(&status);
 
             for (domain, count, is_critical) in [
                 (Domain::Host, &metrics.voter_hosts, &metrics.quorum_on_one_host),
                 (Domain::Zone, &metrics.voter_zones, &metrics.quorum_in_one_zone),
             ] {
-                count.set(i64::try_from(topology.count(&seen, domain)).unwrap_or(i64::MAX));
-                is_critical.set(topology.critical(&seen, domain).is_some().into());
+                count.set(i64::try_from(domain.count(&cluster)).unwrap_or(i64::MAX));
+                is_critical.set(domain.critical(&cluster).is_some().into());
             }
         }
     }

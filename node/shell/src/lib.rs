@@ -6,7 +6,6 @@
 //! - [`metrics`] is the table of Prometheus metrics, which the [`routes`] label. [`recent`] samples them.
 //! - [`pace`], [`http_call`] and [`timeline`] are small helpers.
 
-pub mod expiry;
 pub mod fair;
 pub mod http_call;
 pub mod metrics;

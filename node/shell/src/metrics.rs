@@ -6,9 +6,9 @@
 //! standard `process_*` metrics are exported too. The etcd port exports some of the same metrics under etcd's
 //! names (`etcd_names`).
 
-use crate::expiry::Kind;
 use crate::routes::Route;
 use balsa_backup::ErrorKind;
+use balsa_diagnosis::credential::Kind;
 use balsa_engine::limit::Limit;
 use balsa_engine::stages::apply_stage::DIGEST_INTERVALS;
 use balsa_peer::HandshakeRejection;

@@ -3,9 +3,9 @@
 
 use super::ServeError;
 use crate::config::Config;
+use balsa_diagnosis::credential::Kind;
 use balsa_service::Service;
 use balsa_service::gossip::Dated;
-use balsa_shell::expiry::Kind;
 use balsa_tls::{ClientCas, ClientTls, OperatorCertificates, ServerCertificate};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

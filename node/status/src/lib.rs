@@ -1,15 +1,15 @@
-//! Cluster status for operators: converts the engine's [`Status`] to the API's types, and logs persistent
-//! faults.
+//! Cluster status for operators: converts the engine's [`Status`] to the API's types and to the [facts](facts())
+//! of a diagnosis, and logs persistent faults.
 //!
 //! This crate does no I/O, so the simulator can compare the status that each node reports with the true state
 //! of the cluster.
 
 pub mod error;
-pub mod levels;
-pub mod notices;
-pub mod space;
+mod facts;
 #[cfg(test)]
 mod tests;
+
+pub use facts::{count_own_problems, describe_outdated, facts, used_percent};
 
 use balsa_engine::evidence::NoticeKind;
 use balsa_engine::health::Impairment;
@@ -220,11 +220,11 @@ fn faults(status: &Status) -> Vec<(Topic, String)> {
 
     let mut found: Vec<(Topic, String)> = status.members.iter().filter_map(member_fault).collect();
     for (slot, notice) in &status.notices {
-        if notices::is_problem(notice) {
-            found.push((Topic::Notice(*slot, notice.kind()), notices::sentence(*slot, notice)));
+        if let Some(problem) = facts::problem(*slot, notice) {
+            found.push((Topic::Notice(*slot, notice.kind()), problem.sentence()));
         }
     }
-    found.extend(levels::describe_outdated(status).map(|text| (Topic::Outdated, text)));
+    found.extend(describe_outdated(status).map(|text| (Topic::Outdated, text)));
     found.extend(quorum_fault(status));
     found
 }

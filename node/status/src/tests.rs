@@ -1,12 +1,13 @@
 //! Table tests of the rules for member health, quorum and fault reporting.
 
 use super::*;
+use balsa_diagnosis::{Diagnosis, FindingCode, diagnose, is_note};
 use balsa_engine::evidence::Notice;
 use balsa_engine::limit::Limit;
 use balsa_engine::request::{ReadError, Unavailable, WriteError};
 use balsa_raft::{Index, NodeId};
 use balsa_wire::problem::{Code, Outcome};
-use balsa_wire::verdict::{self, Place, Tone};
+use balsa_wire::verdict::{Finding, Tone, Verdict};
 
 /// Builds the status of the node in slot 0, which is also the leader. Each word of `members` is the state of
 /// one slot, with the prefix `learner-` if that member does not vote.
@@ -226,10 +227,13 @@ fn a_store_that_was_deleted_for_a_snapshot_is_not_called_damaged() {
     assert_eq!(faults(&status), [Fault::StoreDiscarded]);
 }
 
+fn assess(status: &Status) -> (Verdict, Vec<Finding>) {
+    let Diagnosis { verdict, findings } = diagnose(&facts(status, StoreState::default()));
+    (verdict, findings)
+}
+
 #[test]
 fn without_a_leader_the_verdict_says_which_stores_were_deleted() {
-    let assess =
-        |status: &Status| verdict::assess(&described(status), &[], &diagnostics(status), &Place::Machines);
     let mut status = without_leader("unknown unknown unknown");
     let member = &mut status.members[0];
     (member.impairment, member.is_damaged) = (Some(Impairment::StoreDamaged), true);
@@ -254,12 +258,11 @@ fn pinned_files_are_a_note_and_no_integrity_problem() {
     let mut status = status("up up up");
     let notice = Notice { kind: NoticeKind::PinnedFiles.into(), detail: "a scheduled backup".to_owned() };
     status.notices.push((0, notice));
-    assert_eq!(notices::count_own_problems(&status), 0);
+    assert_eq!(count_own_problems(&status), 0);
 
-    let (mut quorum, mut findings) = verdict::judge(&described(&status), &[], &Place::Machines);
-    notices::add_findings(&status, &Place::Machines, &mut quorum, &mut findings);
+    let (_, findings) = assess(&status);
     let [finding] = &findings[..] else { panic!("{findings:?}") };
-    assert!(finding.is_note() && finding.code == verdict::WRITER_THROTTLED, "{finding:?}");
+    assert!(is_note(finding) && finding.code == FindingCode::WriterThrottled, "{finding:?}");
     assert!(finding.sentence.contains("in use by a scheduled backup"), "{finding:?}");
 }
 
@@ -275,8 +278,7 @@ fn outdated_members_are_named_instead_of_being_taken_for_unreachable() {
 
         assert!(faults(&status).iter().any(|(_, text)| text.contains("supports only feature level 8")));
 
-        let (mut quorum, mut findings) = verdict::judge(&described(&status), &[], &Place::Machines);
-        levels::add_finding(&status, &mut quorum, &mut findings);
+        let (quorum, findings) = assess(&status);
         let [finding] = &findings[..] else { panic!("{findings:?}") };
         assert!(
             finding.sentence.contains("Slot 2 runs 0.6.0, and supports only feature level 8."),

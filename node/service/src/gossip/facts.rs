@@ -1,7 +1,8 @@
 //! The facts of the gossip, as they are sent and saved. Merging them gives the same result in any order.
 
+use balsa_diagnosis::IssuerFacts;
+use balsa_diagnosis::credential::{Credential, Kind, SHORT_LIFETIME_MS};
 use balsa_engine::status::{MemberStatus, Status};
-use balsa_shell::expiry::{Credential, Kind, SHORT_LIFETIME_MS};
 use balsa_store::Access;
 use balsa_store::access::TOKENS_MAX;
 use balsa_tls::provided::Validity;
@@ -88,16 +89,6 @@ impl Dated {
             idle_ms: Some(now.unix_ms.saturating_sub(last_use.unix_ms)),
         }
     }
-}
-
-/// The state of a token issuer at one member.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct IssuerFacts {
-    pub(crate) name: String,
-    /// A hash of the settings that all members must share.
-    pub(crate) fingerprint: u64,
-    /// Why the member cannot fetch the issuer's keys.
-    pub(crate) failure: Option<String>,
 }
 
 /// Whether a change must be sent and saved at once. A token in steady use has a major change once an hour.

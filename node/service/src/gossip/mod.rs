@@ -6,7 +6,7 @@
 
 mod facts;
 
-pub use facts::{Dated, Facts, Importance, IssuerFacts, Moment, TokenFacts};
+pub use facts::{Dated, Facts, Importance, Moment, TokenFacts};
 
 use balsa_engine::status::Status;
 use parking_lot::{Mutex, MutexGuard, RwLock};

@@ -1,59 +1,65 @@
 //! The cluster's status as this node sees it, with the findings that the caller may know.
 
 use crate::context::RequestContext;
+use crate::limits::pressure;
 use crate::read::authorized_view::AuthorizedView;
 use crate::state::Service;
+use balsa_diagnosis::{Diagnosis, StatusFacts, diagnose};
+use balsa_engine::status::Status;
 use balsa_shell::recent;
-use balsa_status::{describe, diagnostics};
 use balsa_store::View;
 use balsa_store::access::{ALL, Scope};
 use balsa_store::command::Permission;
 use balsa_tls::{ClientTls, PeerTls};
 use balsa_wire::access::{Anonymous, Peers, Security};
 use balsa_wire::cluster::{ClusterAnswer, StoreState};
-use balsa_wire::verdict::{self, Platform};
 
 impl RequestContext {
     /// Assembles the cluster's status from this node's state. Works without a leader.
     pub fn cluster_status(&self) -> ClusterAnswer {
         let status = self.status();
         let latest = self.latest();
+        let facts = self.facts(&status, &latest);
+        let Diagnosis { verdict, findings } = diagnose(&facts);
+
         let view = latest.view();
-
-        let mut cluster = describe(&status, store_state(&latest));
-        let standing = self.service.recent.load().standing(&status, recent::now_ms());
-        let diagnostics = diagnostics(&status);
-        let topology = self.service.locations.of(&status);
-        let backup_report = self.service.scheduled_backups.load_full();
-
-        // Each source adds its findings, and the verdict follows from all of them.
-        let place = &self.service.place;
-        let platform = Platform { place, container_engine: crate::container::engine() };
-        let (mut quorum, mut findings) = verdict::assess_quorum(&cluster, &standing, &diagnostics, platform);
-        balsa_status::space::add_findings(&status, &cluster, place, &mut findings);
-        balsa_status::notices::add_findings(&status, place, &mut quorum, &mut findings);
-        balsa_status::levels::add_finding(&status, &mut quorum, &mut findings);
-        findings.extend(topology.findings(&cluster, &[], place, &mut quorum));
-        findings.extend(
-            backup_report.as_ref().and_then(|report| report.finding(&status.peer_backups, recent::now_ms())),
-        );
-        findings.extend(self.pressure_findings(&latest));
-        findings.extend(self.expiry_notes(&latest, &status));
-        findings.extend(self.service.issuer_notes(&status));
-        let verdict = verdict::conclude(quorum, &mut findings);
-
-        cluster.security = security(&self.service, view);
-        cluster.name.clone_from(&self.service.cluster_name);
+        let mut cluster = facts.cluster;
         cluster.verdict = verdict;
         cluster.findings = findings;
-        cluster.standing = standing;
+        cluster.security = security(&self.service, view);
+        cluster.name.clone_from(&self.service.cluster_name);
         cluster.keys = view.stats().live_keys;
         cluster.oldest_revision = view.compacted_revision();
-        cluster.diagnostics = diagnostics;
-        cluster.topology = topology;
         cluster.history.oldest_time_ms = view.position().timeline.map(|times| times.first_ms);
-        cluster.backups = backup_report.map(|report| report.at(recent::now_ms()));
+        cluster.backups =
+            self.service.scheduled_backups.load_full().map(|report| report.at(recent::now_ms()));
         cluster
+    }
+
+    /// Collects the facts for a diagnosis, as far as the caller may know them.
+    fn facts(&self, status: &Status, latest: &AuthorizedView<'_>) -> StatusFacts {
+        let service = &self.service;
+        let caller = latest.caller();
+        let now_ms = recent::now_ms();
+
+        let mut of_engine = balsa_status::facts(status, store_state(latest));
+        of_engine.cluster.standing = service.recent.load().standing(status, now_ms);
+        of_engine.cluster.topology = service.locations.of(status);
+
+        let backups = service.scheduled_backups.load_full();
+        StatusFacts {
+            place: service.place.clone(),
+            container_engine: crate::container::engine(),
+            is_admin: caller.rights().is_admin(),
+            backups: backups.and_then(|report| report.with_peers(&status.peer_backups, now_ms)),
+            throttled: pressure::throttled(status, caller),
+            limits: self.limit_facts(latest),
+            quotas: pressure::quota_facts(latest),
+            rule_problems: service.declared_prefixes.load().problems_for(caller),
+            credentials: self.credential_facts(latest, status),
+            issuers: service.issuers_by_slot(status),
+            ..of_engine
+        }
     }
 }
 

@@ -4,10 +4,9 @@ use crate::context::RequestContext;
 use crate::gossip::{Facts, Moment, TokenFacts};
 use crate::read::authorized_view::AuthorizedView;
 use crate::state::Service;
+use balsa_diagnosis::credential::{self, Credential, Kind};
 use balsa_engine::status::Status;
-use balsa_shell::expiry::{self, Credential, Kind};
 use balsa_store::View;
-use balsa_wire::verdict::Finding;
 use std::time::Duration;
 
 /// A member whose store is older than this leaves the clients' credentials to the others.
@@ -32,7 +31,7 @@ impl Service {
 
         // Each member exports its own certificates, so that an alert names the right one.
         let all = self.credentials(&view, status);
-        let mut relied_on = expiry::relied_on(&all);
+        let mut relied_on = credential::relied_on(&all);
         relied_on.retain(|credential| credential.slot.is_none_or(|slot| slot == status.slot));
 
         let now_ms = balsa_shell::recent::now_ms().cast_signed();
@@ -62,24 +61,14 @@ impl Service {
 }
 
 impl RequestContext {
-    /// Describes the credentials that expire soon or have expired, as far as the caller may know.
-    pub(crate) fn expiry_notes(&self, latest: &AuthorizedView<'_>, status: &Status) -> Vec<Finding> {
+    /// Returns the credentials that a client or a member relies on, as far as the caller may know.
+    pub(super) fn credential_facts(&self, latest: &AuthorizedView<'_>, status: &Status) -> Vec<Credential> {
         let caller = latest.caller();
         let may_know = |credential: &Credential| {
             credential.slot.is_some() || caller.rights().is_admin() || caller.name() == credential.name
         };
 
         let all = self.service.credentials(latest.view(), status);
-        let mut due = expiry::relied_on(&all);
-        due.retain(|credential| credential.is_due() && may_know(credential));
-
-        let mut notes = expiry::notes(&due);
-        if !caller.rights().is_admin() {
-            for note in notes.iter_mut().filter(|note| !note.steps.is_empty()) {
-                note.steps.clear();
-                note.sentence.push_str(" An administrator can create a new one.");
-            }
-        }
-        notes
+        credential::relied_on(&all).into_iter().filter(|credential| may_know(credential)).cloned().collect()
     }
 }

@@ -78,7 +78,7 @@ fn level_check(status: &Status, damage: Option<&str>) -> Check {
     // A damaged store does not follow the level, and fails another check.
     let level = status.feature_level;
     let ok = level >= OLDEST_LEVEL || damage.is_some();
-    let detail = match balsa_status::levels::describe_outdated(status) {
+    let detail = match balsa_status::describe_outdated(status) {
         _ if ok => format!("the feature level is {level}"),
         Some(outdated) => outdated,
         None => format!("waits for the leader to raise the feature level from {level} to {OLDEST_LEVEL}"),

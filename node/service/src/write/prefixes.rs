@@ -1,6 +1,5 @@
-//! Prefix rules: their [changes](rule_set), the state of the [declared] ones, and the quotas in dry runs.
+//! Prefix rules: their [changes](rule_set), and the quotas in dry runs.
 
-pub(crate) mod declared;
 pub(crate) mod rule_set;
 
 use crate::auth::caller::Caller;

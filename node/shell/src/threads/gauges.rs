@@ -24,8 +24,8 @@ pub(super) fn set_engine(metrics: &Metrics, status: &Status) {
     metrics.has_leader.set(i64::from(status.leader.is_some()));
     raise(&metrics.leader_changes, status.leader_changes);
     metrics.storage_full.set(i64::from(status.storage_full.is_some()));
-    metrics.key_space_used_percent.set(gauge(balsa_status::space::used_percent(status)));
-    metrics.integrity_problems.set(gauge(balsa_status::notices::count_own_problems(status) as u64));
+    metrics.key_space_used_percent.set(gauge(balsa_status::used_percent(status)));
+    metrics.integrity_problems.set(gauge(balsa_status::count_own_problems(status) as u64));
     metrics.feature_level.set(status.feature_level.into());
     metrics.set_member_levels(
         status.members.iter().map(|member| (member.slot, member.feature_level.unwrap_or_default())),

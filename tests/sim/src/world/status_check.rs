@@ -7,10 +7,11 @@
 //! commit writes after it.
 
 use super::*;
+use balsa_diagnosis::{Diagnosis, diagnose};
 use balsa_engine::status::Status;
-use balsa_status::{FaultLog, Line, describe, diagnostics, is_needed};
+use balsa_status::{FaultLog, Line, describe, facts, is_needed};
 use balsa_wire::cluster::StoreState;
-use balsa_wire::verdict::{self, Tone, Verdict};
+use balsa_wire::verdict::{Tone, Verdict};
 
 /// The time within which a fault must appear in each node's status report and log.
 const DETECTION: Micros = 30 * SECOND;
@@ -122,8 +123,7 @@ impl Settled {
     /// leader can only report that it has no leader.
     fn must_show_faults(&self) -> Result<(), Violation> {
         for (slot, status) in self.world.statuses() {
-            let (verdict, findings) =
-                verdict::assess(&response(&status), &[], &diagnostics(&status), &verdict::Place::Machines);
+            let Diagnosis { verdict, findings } = diagnosis(&status);
             let warnings = &self.warnings[slot];
             let count = |start: &str| warnings.iter().filter(|line| line.starts_with(start)).count();
             let is_shown = |slot: &Slot| {
@@ -153,8 +153,7 @@ impl Settled {
         let running: Vec<Slot> = self.world.statuses().into_iter().map(|(slot, _)| slot).collect();
         for (slot, status) in self.world.statuses() {
             let seen = response(&status);
-            let (verdict, findings) =
-                verdict::assess(&seen, &[], &diagnostics(&status), &verdict::Place::Machines);
+            let Diagnosis { verdict, findings } = diagnosis(&status);
             let mut claim = |action, text: &str| claims.insert(action, format!("node {slot} says `{text}`"));
             for finding in &findings {
                 if let Some(step) = finding.steps.iter().find(|step| step.text.contains("is safe")) {
@@ -172,7 +171,7 @@ impl Settled {
             }
             if status.leader == status.node {
                 for member in &seen.members {
-                    let dry_run = verdict::without_member(&seen, &member.id);
+                    let dry_run = balsa_diagnosis::without_member(&seen, &member.id);
                     let is_approved = dry_run.tone != Tone::Bad;
                     claim(Action::Remove { slot: member.slot as Slot, is_approved }, &dry_run.text);
                 }
@@ -245,12 +244,9 @@ impl World {
     }
 }
 
-/// Returns the findings about the members in a node's status.
-pub(super) fn findings(status: &Status) -> Vec<verdict::Finding> {
-    let (cluster, place) = (response(status), verdict::Place::Machines);
-    let (_, mut findings) = verdict::assess(&cluster, &[], &diagnostics(status), &place);
-    balsa_status::space::add_findings(status, &cluster, &place, &mut findings);
-    findings
+/// Returns what a node's status says about the members and their space.
+pub(super) fn diagnosis(status: &Status) -> Diagnosis {
+    diagnose(&facts(status, StoreState::default()))
 }
 
 fn response(status: &Status) -> balsa_wire::cluster::ClusterAnswer {

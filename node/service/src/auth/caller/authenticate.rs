@@ -8,7 +8,7 @@ use crate::auth::signing_keys::VerifyError;
 use crate::connection::ConnectionInfo;
 use crate::gossip::Dated;
 use crate::state::Service;
-use balsa_shell::expiry::{Kind, SHORT_LIFETIME_MS};
+use balsa_diagnosis::credential::{Kind, SHORT_LIFETIME_MS};
 use balsa_store::View;
 use balsa_store::access::{ADMINISTRATORS, KUBERNETES, issuer_of};
 use balsa_tls::jwt::{TokenError, UnverifiedClaims, VerifiedToken};

@@ -13,7 +13,7 @@ use crate::network::Slot;
 use crate::node::Settings;
 use crate::oracle::Violation;
 use crate::world::World;
-use crate::world::status_check::findings;
+use crate::world::status_check::diagnosis;
 use crate::{Micros, SECOND};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -305,7 +305,7 @@ impl Expectations {
 /// Reads from the leader's status how many bytes a member lacks, as an operator would.
 fn named_missing_bytes(world: &World, slot: Slot) -> Option<u64> {
     let status = world.nodes[world.leader()?].process.as_ref()?.engine.status();
-    findings(&status).iter().filter(|finding| finding.slots == [slot as u32]).find_map(|finding| {
+    diagnosis(&status).findings.iter().filter(|finding| finding.slots == [slot as u32]).find_map(|finding| {
         let (before, _) = finding.sentence.split_once(" more bytes")?;
         before.rsplit([' ', '(']).next()?.parse().ok()
     })

@@ -106,9 +106,11 @@ fn notes_are_bounded_and_name_the_commands() {
     let life = Life { created_ms: 0, ttl_ms: 90 * DAY_MS, uses: Some((0, u64::MAX, 1)) };
     let token = life.at(80 * DAY_MS).unwrap();
     let authority = Credential { kind: Kind::ClientCa, ..token.clone() };
-    let notes = notes(&[&[&token; 13][..], &[&authority]].concat());
+    let credentials = [vec![token; 13], vec![authority]].concat();
+    let notes =
+        crate::diagnose(&crate::StatusFacts { credentials, is_admin: true, ..Default::default() }).findings;
 
-    assert!(notes.len() == NAMED_MAX + 2 && notes.iter().all(Finding::is_note));
+    assert!(notes.len() == NAMED_MAX + 2 && notes.iter().all(crate::is_note));
     assert_eq!(notes[0].sentence, "Token t0 of `web` expires in 10 days. It was last used 0 s ago.");
     let commands: Vec<&str> = notes[0].steps.iter().map(|step| step.run.as_str()).collect();
     assert_eq!(commands, ["balsa token new web --ttl 90d", "balsa token delete t0"]);

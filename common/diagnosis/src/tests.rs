@@ -1,8 +1,25 @@
 //! Tests of the cluster health assessment: the overall verdict and the individual findings.
 
 use super::*;
-use crate::backup_status::{BackupStatus, NewestBackup};
-use crate::cluster::{Role, StoreState};
+use balsa_wire::backup_status::{BackupStatus, NewestBackup};
+use balsa_wire::cluster::{Health, Member, MembershipKind, Phase};
+use balsa_wire::verdict::{Diagnostics, Fault, MemberFault, MemberLocation, Standing, Tone};
+
+fn assess(
+    cluster: &ClusterAnswer,
+    standing: &[Standing],
+    diagnostics: &Diagnostics,
+    place: &Place,
+) -> (Verdict, Vec<Finding>) {
+    let mut facts = StatusFacts { place: place.clone(), ..StatusFacts::of(cluster.clone()) };
+    (facts.cluster.standing, facts.cluster.diagnostics) = (standing.to_vec(), diagnostics.clone());
+    let Diagnosis { verdict, findings } = diagnose(&facts);
+    (verdict, findings)
+}
+
+fn judge(cluster: &ClusterAnswer, standing: &[Standing], place: &Place) -> (Verdict, Vec<Finding>) {
+    assess(cluster, standing, &Diagnostics::default(), place)
+}
 
 /// Builds a node's view of a cluster. `members` has one character per member: `+` healthy, `?` unreachable,
 /// `!` low on disk, `<` lagging.
@@ -15,34 +32,19 @@ fn seen(members: &str, leader: bool) -> ClusterAnswer {
         peer_address: format!("10.0.0.{slot}:3300"),
         client_address: format!("10.0.0.{slot}:3000"),
         match_index: None,
-        lag: Some(if mark == '<' { LAG_MAX } else { 0 }),
+        lag: Some(if mark == '<' { 10_000 } else { 0 }),
         health: if mark == '?' { Health::Unreachable } else { Health::Healthy },
         version: None,
         feature_level: None,
         disk_low: mark == '!',
     };
-    ClusterAnswer {
-        cluster: Some("c".into()),
-        node: Some("0".into()),
-        slot: 0,
-        version: String::new(),
-        phase: Phase::Running,
-        waiting_for: None,
-        role: Role::Follower,
-        term: 1,
-        leader: leader.then(|| "0".into()),
-        leader_address: None,
-        leader_changes: 0,
-        first_index: 1,
-        last_index: 1,
-        commit_index: 1,
-        caught_up: true,
-        feature_level: 1,
-        storage_full: None,
-        store: StoreState { applied_index: 1, revision: 7, digest: String::new() },
-        members: members.chars().enumerate().map(member).collect(),
-        ..ClusterAnswer::default()
-    }
+    let mut cluster = ClusterAnswer::default();
+    (cluster.cluster, cluster.node, cluster.leader) =
+        (Some("c".into()), Some("0".into()), leader.then(|| "0".into()));
+    (cluster.phase, cluster.caught_up, cluster.first_index, cluster.feature_level) =
+        (Phase::Running, true, 1, 1);
+    cluster.members = members.chars().enumerate().map(member).collect();
+    cluster
 }
 
 fn standing(members: &str) -> Vec<Standing> {
@@ -164,7 +166,7 @@ fn a_full_disk_under_a_small_store_needs_a_larger_volume() {
     let (verdict, findings) = with_fault("+?+", Fault::DiskFull);
     assert_eq!(verdict.text, "Until slot 1 is healthy, the cluster cannot tolerate another failure.");
     let [Finding { code, steps, .. }] = &findings[..] else { panic!("{findings:?}") };
-    assert_eq!(code, AT_RISK);
+    assert_eq!(*code, FindingCode::QuorumAtRisk);
     assert!(steps.len() == 1 && steps[0].text.contains("enlarge the volume"), "{steps:?}");
 }
 
@@ -240,7 +242,8 @@ fn a_restore_is_advised_last_and_only_if_no_intact_member_can_lead() {
         (verdict.tone, findings[0].code.as_str(), findings[0].steps.len()),
         (Tone::Warning, "BalsaStoreDamaged", 0)
     );
-    let cluster = ClusterAnswer { first_index: 9, ..seen("???", true) };
+    let mut cluster = seen("???", true);
+    cluster.first_index = 9;
     for (count, advice) in [(2, "slot 2 can be reached"), (3, "No member has an intact store")] {
         let finding = with_damage(&cluster, count);
         assert!(finding.sentence.contains(advice) && restore_step(&finding) == Some(1), "{finding:?}");
@@ -252,7 +255,8 @@ fn no_restore_is_advised_while_a_log_or_a_learner_has_all_data() {
     let finding = with_damage(&seen("???", true), 3);
     assert!(finding.sentence.contains("is complete") && restore_step(&finding).is_none(), "{finding:?}");
 
-    let mut cluster = ClusterAnswer { first_index: 9, ..seen("??+", true) };
+    let mut cluster = seen("??+", true);
+    cluster.first_index = 9;
     cluster.members[2].membership = MembershipKind::Learner;
     let finding = with_damage(&cluster, 2);
     assert!(
@@ -272,17 +276,17 @@ fn assess_topology(
     unused: &[topology::Domain],
 ) -> (Verdict, Vec<Finding>) {
     let name = |names: &str, slot| names.chars().nth(slot).filter(|name| *name != '-').map(String::from);
-    let location = |slot: usize| topology::MemberLocation {
+    let location = |slot: usize| MemberLocation {
         id: slot.to_string(),
         host: name(hosts, slot),
         zone: name(zones, slot),
     };
-    let (seen, place) =
-        (seen(members, true), Place::Kubernetes { namespace: "n".into(), stateful_set: "kv".into() });
-    let (mut verdict, mut findings) = judge(&seen, &standing(members), &place);
-    let topology = topology::Topology { members: (0..members.len()).map(location).collect() };
-    topology.add_findings(&seen, unused, &place, &mut verdict, &mut findings);
-    findings.retain(|finding| finding.code == topology::NOT_SPREAD);
+    let place = Place::Kubernetes { namespace: "n".into(), stateful_set: "kv".into() };
+    let mut facts =
+        StatusFacts { place, unused_domains: unused.to_vec(), ..StatusFacts::of(seen(members, true)) };
+    facts.cluster.topology.members = (0..members.len()).map(location).collect();
+    let Diagnosis { verdict, mut findings } = diagnose(&facts);
+    findings.retain(|finding| finding.code == FindingCode::QuorumNotSpread);
     (verdict, findings)
 }
 
@@ -341,7 +345,8 @@ fn a_higher_feature_level_is_advised_once_all_members_support_it() {
         ([Some(6), Some(1), Some(6)], None),
     ] {
         seen.members.iter_mut().zip(levels).for_each(|(member, level)| member.feature_level = level);
-        let command = feature_level_advice(&seen).and_then(|text| text.split('`').nth(1).map(str::to_owned));
+        let command =
+            feature_level_advice(&seen, "balsa").and_then(|text| text.split('`').nth(1).map(str::to_owned));
         assert_eq!(command, advised.map(|level| format!("balsa feature-level {level}")));
     }
 }
@@ -363,7 +368,8 @@ fn every_message_is_a_sentence() {
                 .filter_map(|slot| Some(MemberFault { id: slot.to_string(), fault: fault? }));
             let diagnostics = Diagnostics { faults: faults.collect(), store_bytes: None };
             for (has_leader, node) in [(true, "0"), (false, "0"), (false, "a learner")] {
-                let cluster = ClusterAnswer { node: Some(node.into()), ..seen(&members, has_leader) };
+                let mut cluster = seen(&members, has_leader);
+                cluster.node = Some(node.into());
                 let (verdict, findings) =
                     assess(&cluster, &standing(&members), &diagnostics, &Place::Machines);
                 messages.extend([verdict.title, verdict.text]);
@@ -384,37 +390,36 @@ fn every_message_is_a_sentence() {
 /// Tries every state of the backups on two members, in clusters with and without other problems.
 #[test]
 fn only_backups_that_are_overdue_on_every_member_change_the_merged_verdict() {
-    let states =
-        [(1, None), (1, Some("full")), (9, None), (9, Some("full"))].map(|(age_ms, error)| BackupStatus {
-            interval_ms: 1,
-            age_ms,
-            newest: Some(NewestBackup::default()),
-            error: error.map(str::to_owned),
-            ..BackupStatus::default()
-        });
-    let note = Finding::note("BalsaNew", "A note.".into(), Vec::new());
+    let states = [(1, None), (1, Some("full")), (9, None), (9, Some("full"))].map(|(age_ms, error)| {
+        let mut status = BackupStatus::default();
+        (status.interval_ms, status.age_ms) = (1, age_ms);
+        (status.newest, status.error) = (Some(NewestBackup::default()), error.map(str::to_owned));
+        status
+    });
+    let note =
+        Finding { code: "BalsaNew".into(), ..FindingCode::LimitNear.note("A note.".into(), Vec::new()) };
     let notes = [Finding { code: "BalsaQuotaFilling".into(), tone: Tone::Warning, ..note.clone() }, note];
 
     for members in ["+++", "++!", "++<", "++?", "+??"] {
         for (own, other) in states.iter().flat_map(|own| states.iter().map(move |other| (own, other))) {
             let seen = seen(members, true);
-            let (plain, mut findings) = judge(&seen, &[], &Place::Machines);
+            let (plain, _) = judge(&seen, &[], &Place::Machines);
             let expected = |is_overdue: bool| {
                 let title = "Scheduled backups are overdue. Writes continue.";
                 let overdue = Verdict::new(Tone::Warning, title, &plain.text);
                 if is_overdue && members == "+++" { overdue } else { plain.clone() }
             };
 
-            findings.extend(own.finding());
-            let of_node = conclude(plain.clone(), &mut findings);
-            assert_eq!(of_node, expected(own.is_overdue()));
+            let of_node =
+                diagnose(&StatusFacts { backups: Some(own.clone()), ..StatusFacts::of(seen.clone()) });
+            assert_eq!(of_node.verdict, expected(own.is_overdue()));
 
             let backups = BackupStatus::merge([own, other].into_iter());
-            merge(&mut findings, [(1, &notes[..]), (2, &notes[..])], backups.as_ref());
-            let merged = conclude(quorum_of(&seen, of_node), &mut findings);
+            let Diagnosis { verdict: merged, findings } =
+                merge(&seen, of_node, [(1, &notes[..]), (2, &notes[..])], backups.as_ref());
             assert_eq!(merged, expected(own.is_overdue() && other.is_overdue()));
             assert_eq!(findings.iter().filter(|finding| notes.contains(finding)).count(), 2);
-            assert!(findings.is_sorted_by_key(Finding::is_note));
+            assert!(findings.is_sorted_by_key(is_note));
         }
     }
 }
@@ -423,8 +428,8 @@ fn only_backups_that_are_overdue_on_every_member_change_the_merged_verdict() {
 fn the_advice_for_a_container_names_the_affected_member() {
     let mut cluster = seen("++?", true);
     cluster.members[2].peer_address = "kv-2:3300".into();
-    let platform = Platform { place: &Place::Machines, container_engine: Some("podman") };
-    let (_, findings) = assess_quorum(&cluster, &[], &Diagnostics::default(), platform);
+    let findings =
+        diagnose(&StatusFacts { container_engine: Some("podman"), ..StatusFacts::of(cluster) }).findings;
     assert_eq!(findings[0].steps[0].run, "podman ps --all --filter name=kv-2");
     assert_eq!(findings[0].steps[2].run, "podman restart CONTAINER");
 }
@@ -432,18 +437,30 @@ fn the_advice_for_a_container_names_the_affected_member() {
 #[test]
 fn a_member_that_ignores_outdated_peers_changes_the_verdict_of_a_leader_that_does_not() {
     let sentence = "Slot 1 is too old. Upgrade it.".to_owned();
-    let outdated =
-        [Finding { tone: Tone::Bad, slots: vec![1], ..Finding::note(OUTDATED, sentence, Vec::new()) }];
+    let outdated = [Finding {
+        tone: Tone::Bad,
+        slots: vec![1],
+        ..FindingCode::MemberOutdated.note(sentence, Vec::new())
+    }];
 
     for members in ["+++", "++?"] {
         let seen = seen(members, true);
-        let (verdict, mut findings) = judge(&seen, &[], &Place::Machines);
-        merge(&mut findings, [(2, &outdated[..])], None);
-        let merged = conclude(quorum_of(&seen, verdict), &mut findings);
+        let of_leader = diagnose(&StatusFacts::of(seen.clone()));
+        let Diagnosis { verdict: merged, findings } = merge(&seen, of_leader, [(2, &outdated[..])], None);
         assert_eq!(
             (merged.title.as_str(), &findings[..]),
             ("Slot 1 is too old. Writes continue.", &outdated[..])
         );
         assert!(merged.text.ends_with("may not tolerate a failure."), "{}", merged.text);
+    }
+}
+
+#[test]
+fn the_manual_describes_every_code() {
+    let reference = include_str!("../../../docs/reference/diagnostics.md");
+    let runbook = include_str!("../../../docs/runbook.md");
+    for name in FindingCode::ALL.iter().map(|code| code.name()) {
+        assert!(reference.contains(&format!("`{name}`")), "docs/reference/diagnostics.md lacks {name}");
+        assert!(runbook.contains(&format!("# {name}\n")), "docs/runbook.md lacks a heading for {name}");
     }
 }

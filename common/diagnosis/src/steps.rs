@@ -1,8 +1,9 @@
 //! The commands that findings suggest, ordered from the least to the most destructive.
 
-use super::{Diagnostics, Place, Platform, Step};
-use crate::address::host_and_port;
-use crate::cluster::Member;
+use crate::facts::{Place, StatusFacts};
+use balsa_wire::address::host_and_port;
+use balsa_wire::cluster::Member;
+use balsa_wire::verdict::Step;
 use std::net::SocketAddr;
 
 /// The store size, in bytes, below which deleting keys cannot relieve a full disk.
@@ -22,8 +23,8 @@ struct ProcessCommands {
 }
 
 impl ProcessCommands {
-    fn new(member: &Member, platform: Platform<'_>) -> ProcessCommands {
-        let Some(engine) = platform.container_engine else {
+    fn new(member: &Member, facts: &StatusFacts) -> ProcessCommands {
+        let Some(engine) = facts.container_engine else {
             return ProcessCommands {
                 state: "systemctl status balsa".to_owned(),
                 log: "journalctl -u balsa".to_owned(),
@@ -50,24 +51,24 @@ impl ProcessCommands {
 ///
 /// `responding` is a healthy voter through which a replacement node can join. It is `None` without a healthy
 /// majority, because replacing a disk could then lose data.
-pub(super) fn steps_for_unreachable(
+pub(crate) fn steps_for_unreachable(
     silent: &[&Member],
-    platform: Platform<'_>,
+    facts: &StatusFacts,
     responding: Option<&Member>,
 ) -> Vec<Step> {
     let Some(first) = silent.first() else { return Vec::new() };
 
-    let mut steps = steps_to_diagnose(first, platform);
+    let mut steps = steps_to_diagnose(first, facts);
     steps.push(match responding {
-        Some(responding) => step_to_replace(first, responding, platform),
+        Some(responding) => step_to_replace(first, responding, facts),
         None => step("Stale reads still work on a node that has its data:", "balsa get KEY --stale"),
     });
     steps
 }
 
 /// Returns the steps that show why a member is unreachable.
-fn steps_to_diagnose(member: &Member, platform: Platform<'_>) -> Vec<Step> {
-    if let Place::Kubernetes { namespace, stateful_set } = platform.place {
+fn steps_to_diagnose(member: &Member, facts: &StatusFacts) -> Vec<Step> {
+    if let Place::Kubernetes { namespace, stateful_set } = &facts.place {
         let pod = format!("{stateful_set}-{}", member.slot);
         return vec![
             step(
@@ -93,7 +94,7 @@ fn steps_to_diagnose(member: &Member, platform: Platform<'_>) -> Vec<Step> {
         return vec![step(text, "pgrep -fa 'balsa-node serve'")];
     }
 
-    let commands = ProcessCommands::new(member, platform);
+    let commands = ProcessCommands::new(member, facts);
     vec![
         step(format!("Check whether the node is running on {machine}:"), commands.state),
         step(
@@ -105,15 +106,15 @@ fn steps_to_diagnose(member: &Member, platform: Platform<'_>) -> Vec<Step> {
 }
 
 /// Returns the step that replaces a member whose data is lost. The new node joins through `responding`.
-fn step_to_replace(member: &Member, responding: &Member, platform: Platform<'_>) -> Step {
-    match platform.place {
+fn step_to_replace(member: &Member, responding: &Member, facts: &StatusFacts) -> Step {
+    match &facts.place {
         Place::Kubernetes { namespace, stateful_set } => {
             let text = "If its disk or host is lost, replace the member, which deletes its volume. This is safe, because a \
                         majority is healthy:";
             step(text, plugin_command(namespace, stateful_set, &format!("replace {}", member.slot)))
         }
         Place::Machines => {
-            let text = if platform.container_engine.is_some() {
+            let text = if facts.container_engine.is_some() {
                 "If its volume is lost, replace its container and volume. This is safe, because a majority is healthy. \
                  With Compose, remove both and run `up`. Otherwise, the new container runs this, with its other settings:"
             } else {
@@ -126,7 +127,7 @@ fn step_to_replace(member: &Member, responding: &Member, platform: Platform<'_>)
     }
 }
 
-fn step(text: impl Into<String>, run: impl Into<String>) -> Step {
+pub(crate) fn step(text: impl Into<String>, run: impl Into<String>) -> Step {
     Step { text: text.into(), run: run.into() }
 }
 
@@ -155,9 +156,9 @@ fn address_flags(prefix: &str, address: &str) -> String {
     }
 }
 
-pub(super) fn step_for_recovery(platform: Platform<'_>) -> Step {
+pub(crate) fn step_for_recovery(facts: &StatusFacts) -> Step {
     let lost = "Only if a majority of the disks is permanently lost";
-    match platform.place {
+    match &facts.place {
         Place::Kubernetes { namespace, stateful_set } => Step {
             text: format!("{lost}, see what can be recovered. This changes nothing yet:"),
             run: plugin_command(namespace, stateful_set, "recover"),
@@ -166,7 +167,7 @@ pub(super) fn step_for_recovery(platform: Platform<'_>) -> Step {
             text: format!(
                 "{lost}, stop the remaining nodes and see what can be recovered. This changes nothing yet:"
             ),
-            run: match platform.container_engine {
+            run: match facts.container_engine {
                 Some(engine) => format!("{engine} run --rm --volumes-from CONTAINER IMAGE recover"),
                 None => "balsa-node recover --data DIR".to_owned(),
             },
@@ -175,10 +176,10 @@ pub(super) fn step_for_recovery(platform: Platform<'_>) -> Step {
 }
 
 /// Returns the step that shows which file of a member is damaged.
-pub(super) fn step_for_damaged_file(member: &Member, platform: Platform<'_>) -> Step {
+pub(crate) fn step_for_damaged_file(member: &Member, facts: &StatusFacts) -> Step {
     let text = "If a file is unreadable, bring its volume back, and the node resumes by itself. The log names the file";
-    let manager = platform.container_engine.unwrap_or("systemd");
-    match platform.place {
+    let manager = facts.container_engine.unwrap_or("systemd");
+    match &facts.place {
         Place::Kubernetes { namespace, stateful_set } => Step {
             text: format!("{text}:"),
             run: format!(
@@ -188,14 +189,14 @@ pub(super) fn step_for_damaged_file(member: &Member, platform: Platform<'_>) -> 
         },
         Place::Machines => Step {
             text: format!("{text}. With {manager}, run this on the machine of slot {}:", member.slot),
-            run: format!("{} | grep 'store is damaged'", ProcessCommands::new(member, platform).log),
+            run: format!("{} | grep 'store is damaged'", ProcessCommands::new(member, facts).log),
         },
     }
 }
 
 /// Returns the steps that restore a backup without deleting any existing data. On machines, the new cluster
 /// takes over the addresses of `member`.
-pub(super) fn steps_to_restore(member: &Member, place: &Place) -> Vec<Step> {
+pub(crate) fn steps_to_restore(member: &Member, place: &Place) -> Vec<Step> {
     let condition = "Only if no member recovers, restore the newest backup, which loses all later writes.";
     match place {
         Place::Kubernetes { namespace, stateful_set } => vec![
@@ -232,11 +233,13 @@ pub(super) fn steps_to_restore(member: &Member, place: &Place) -> Vec<Step> {
 }
 
 /// Returns the troubleshooting steps that free disk space. `low` lists the members whose disks are nearly
-/// full, and is empty if only the storage quota is reached.
-pub fn steps_to_free_space(low: &[&Member], diagnostics: &Diagnostics, place: &Place) -> Vec<Step> {
-    let mut steps = steps_to_enlarge(low, place);
-    let deleting_may_help =
-        low.is_empty() || diagnostics.store_bytes.is_none_or(|bytes| bytes >= SMALL_STORE_BYTES);
+/// full, and is empty if only the storage quota is reached. The step to `compact` comes before any deletion.
+pub(crate) fn steps_to_free_space(low: &[&Member], facts: &StatusFacts, compact: Option<Step>) -> Vec<Step> {
+    let mut steps = steps_to_enlarge(low, &facts.place);
+    steps.extend(compact);
+
+    let deleting_may_help = low.is_empty()
+        || facts.cluster.diagnostics.store_bytes.is_none_or(|bytes| bytes >= SMALL_STORE_BYTES);
     if deleting_may_help {
         steps.extend([
             step("See which keys take the space:", "balsa du"),
@@ -251,7 +254,7 @@ pub fn steps_to_free_space(low: &[&Member], diagnostics: &Diagnostics, place: &P
 }
 
 /// Returns the steps that give each of these members more disk space.
-pub fn steps_to_enlarge(low: &[&Member], place: &Place) -> Vec<Step> {
+pub(crate) fn steps_to_enlarge(low: &[&Member], place: &Place) -> Vec<Step> {
     let enlarge = |member: &&Member| match place {
         Place::Kubernetes { namespace, stateful_set } => Step {
             text: "Enlarge the volume. No restart is needed:".to_owned(),

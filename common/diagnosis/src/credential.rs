@@ -1,10 +1,11 @@
-//! The rule for announcing that a token or a certificate expires, and the notes that announce it.
+//! The rule for announcing that a token or a certificate expires.
 //!
 //! A credential is announced during its *notice period*, and after its expiry, if a client still relies on it.
 //! Status, the metrics and the alerts all follow this rule.
 
-use balsa_wire::duration::{format_days, spoken};
-use balsa_wire::verdict::{Finding, Step};
+use crate::rules::FindingCode;
+use balsa_wire::duration::spoken;
+use balsa_wire::verdict::Finding;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 
@@ -13,8 +14,6 @@ const HOUR_MS: u64 = 3_600_000;
 pub const SHORT_LIFETIME_MS: u64 = 24 * HOUR_MS;
 /// The notice period is a quarter of the lifetime, up to this.
 const NOTICE_MS_MAX: u64 = 14 * 24 * HOUR_MS;
-/// The lifetime that is advised for a token's successor if its own is unknown.
-const USUAL_TTL_MS: u64 = 90 * 24 * HOUR_MS;
 /// The number of credentials of one kind that status names.
 const NAMED_MAX: usize = 10;
 
@@ -44,20 +43,14 @@ impl Kind {
         Kind::ClientCa,
     ];
 
-    pub(crate) fn label(self) -> &'static str {
+    /// Returns the kind's name in the metrics and in messages.
+    pub fn label(self) -> &'static str {
         match self {
             Kind::Token => "token",
             Kind::ServiceAccountToken => "service_account_token",
             Kind::ClientCertificate => "client_certificate",
             Kind::ServerCertificate => "server_certificate",
             Kind::ClientCa => "client_ca",
-        }
-    }
-
-    fn alert(self) -> &'static str {
-        match self {
-            Kind::Token | Kind::ServiceAccountToken | Kind::ClientCertificate => "BalsaCredentialEnds",
-            Kind::ServerCertificate | Kind::ClientCa => "BalsaCertificateEnds",
         }
     }
 }
@@ -85,6 +78,12 @@ impl Credential {
     /// Returns whether the notice period has begun.
     pub fn is_due(&self) -> bool {
         self.remaining_ms < self.notice_ms().cast_signed()
+    }
+
+    /// Says when the credential expires or has expired, as the predicate of a sentence.
+    pub(crate) fn expiry(&self) -> String {
+        let time = spoken(self.remaining_ms.unsigned_abs());
+        if self.remaining_ms > 0 { format!("expires in {time}") } else { format!("expired {time} ago") }
     }
 
     fn notice_ms(&self) -> u64 {
@@ -138,77 +137,27 @@ pub fn relied_on(all: &[Credential]) -> Vec<&Credential> {
     found
 }
 
-/// Returns a note for each of the `due` credentials. Beyond [`NAMED_MAX`] of a kind, they are only counted.
-pub fn notes(due: &[&Credential]) -> Vec<Finding> {
-    let mut notes = Vec::new();
-    for kind in Kind::ALL {
-        let mut of_kind = due.iter().filter(|credential| credential.kind == kind);
-        notes.extend(of_kind.by_ref().take(NAMED_MAX).map(|credential| note(credential)));
+/// Returns a note for each due credential of one kind, which `describe` words. Beyond [`NAMED_MAX`], they are only
+/// counted.
+pub(crate) fn announce(
+    credentials: &[Credential],
+    kind: Kind,
+    code: FindingCode,
+    describe: impl Fn(&Credential) -> Finding,
+) -> Vec<Finding> {
+    let mut due = credentials.iter().filter(|credential| credential.kind == kind && credential.is_due());
+    let mut notes = Vec::from_iter(due.by_ref().take(NAMED_MAX).map(describe));
 
-        let unnamed = of_kind.count();
-        if unnamed > 0 {
-            let sentence = format!(
-                "Further credentials of the kind `{}` that have expired or expire soon: {unnamed}. They are named once \
-                 the more urgent ones are replaced.",
-                kind.label()
-            );
-            notes.push(Finding::note(kind.alert(), sentence, Vec::new()));
-        }
+    let unnamed = due.count();
+    if unnamed > 0 {
+        let sentence = format!(
+            "Further credentials of the kind `{}` that have expired or expire soon: {unnamed}. They are named once \
+             the more urgent ones are replaced.",
+            kind.label()
+        );
+        notes.push(code.note(sentence, Vec::new()));
     }
     notes
-}
-
-fn note(credential: &Credential) -> Finding {
-    let Credential { kind, detail, remaining_ms, .. } = credential;
-    let name = credential.name.escape_debug();
-    let slot = credential.slot.unwrap_or_default();
-
-    let subject = match kind {
-        Kind::Token => format!("Token {detail} of `{name}`"),
-        Kind::ServiceAccountToken => format!("A token of `{name}`"),
-        Kind::ClientCertificate if detail.is_empty() => format!("The client certificate of `{name}`"),
-        Kind::ClientCertificate => {
-            format!("The CA `{}` in the chain of the client certificate of `{name}`", detail.escape_debug())
-        }
-        Kind::ServerCertificate => format!("The certificate `{name}` in the setting `tls` of slot {slot}"),
-        Kind::ClientCa => format!("The CA `{name}` in the setting `etcd_client_ca` of slot {slot}"),
-    };
-    let time = spoken(remaining_ms.unsigned_abs());
-    let event = if *remaining_ms > 0 { format!("expires in {time}") } else { format!("expired {time} ago") };
-
-    let idle = spoken(credential.idle_ms.unwrap_or_default());
-    let usage = if *remaining_ms > 0 {
-        format!("It was last used {idle} ago.")
-    } else {
-        format!("Its clients have lost their access. It was last presented {idle} ago.")
-    };
-    let advice = match kind {
-        Kind::Token => usage,
-        Kind::ServiceAccountToken => format!("{usage} Give its clients a new one from Kubernetes."),
-        Kind::ClientCertificate => format!("{usage} Give its clients a new chain."),
-        Kind::ServerCertificate => "Replace the files; the node needs no restart.".to_owned(),
-        Kind::ClientCa => "Replace it in the file, or remove it if no client needs it.".to_owned(),
-    };
-
-    let steps = if *kind == Kind::Token { steps_to_rotate(credential) } else { Vec::new() };
-    let note = Finding::note(kind.alert(), format!("{subject} {event}. {advice}"), steps);
-    Finding { slots: Vec::from_iter(credential.slot), ..note }
-}
-
-fn steps_to_rotate(token: &Credential) -> Vec<Step> {
-    // A name needs no quotes, but may look like a flag.
-    let ttl = format_days(token.lifetime_ms.unwrap_or(USUAL_TTL_MS));
-    let create = match token.name.strip_prefix('-') {
-        Some(_) => format!("balsa token new --ttl {ttl} -- {}", token.name),
-        None => format!("balsa token new {} --ttl {ttl}", token.name),
-    };
-    vec![
-        Step { text: "Give its clients a new token:".to_owned(), run: create },
-        Step {
-            text: "Once they use it, revoke the old one:".to_owned(),
-            run: format!("balsa token delete {}", token.detail),
-        },
-    ]
 }
 
 #[cfg(test)]
