@@ -30,7 +30,7 @@ fmt:
 [group('develop')]
 lint:
     cargo fmt --all --check
-    cargo clippy --workspace --all-targets --features balsa-acceptance/suites -- -D warnings
+    cargo clippy --workspace --all-targets --features suites -- -D warnings
     cargo deny check bans licenses sources
 
 # Build the API documentation, with warnings denied

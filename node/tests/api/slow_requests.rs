@@ -1,4 +1,4 @@
-//! Tests of the slow-request log and the `Server-Timing` header. `tests/system/disk_faults.rs` checks a slow
+//! Tests of the slow-request log and the `Server-Timing` header. `tests/system/fault_injection/disk_faults.rs` checks a slow
 //! disk on a real node.
 
 use crate::client::{self, TestResponse};
