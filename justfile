@@ -58,9 +58,9 @@ chart:
 licenses:
     cargo about generate --locked --workspace --fail --config deploy/licenses/about.toml deploy/licenses/crates.hbs | tr -d '\r' >deploy/licenses/crates.txt
 
-# Run an acceptance suite, or list them; most take --quick
+# Run a group or a suite, or list them
 [group('verify')]
-acceptance *args:
+suites *args:
     tests/run "$@"
 
 # Simulate clusters under faults, for example with --hours 20
@@ -78,15 +78,10 @@ properties minutes="30":
 ci:
     .ci/run
 
-# Verify a commit with every suite; --list estimates the duration
+# Verify a commit with every suite
 [group('verify')]
-gate *args:
-    .ci/gate "$@"
-
-# Run suites at full length (most of a day for all)
-[group('verify')]
-ci-full *args:
-    .ci/full "$@"
+gate:
+    tests/run all
 
 # Compare the packaged build with etcd; try --help
 [group('verify')]

@@ -18,9 +18,6 @@ concurrency:
 
 env:
   TOOLCHAIN: "1.100"
-  # `other-suites` runs every suite that is not named here.
-  LINT_SUITES: format patches dependencies clippy javascript scripts site
-  WORKSPACE_SUITES: workspace testdata
 
 jobs:
   lint:
@@ -33,7 +30,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           cache-on-failure: true
-      - uses: mamba-org/setup-micromamba@v3 # installs mdBook and cargo-deny
+      - uses: mamba-org/setup-micromamba@v3 # installs cargo-nextest, mdBook and cargo-deny
         with:
           init-shell: none
       # .ci/provide installs cargo-deny into a directory that rust-cache does not keep.
@@ -43,9 +40,7 @@ jobs:
           path: target/cargo-deny
           key: cargo-deny-${{ hashFiles('.ci/provide') }}
       - name: Run the suites
-        run: |
-          read -ra suites <<<"$LINT_SUITES"
-          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run "${suites[@]}"
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run lint
         timeout-minutes: 100
       - name: Make the caches readable
         if: always()
@@ -66,10 +61,11 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           cache-on-failure: true
+      - uses: mamba-org/setup-micromamba@v3 # installs cargo-nextest
+        with:
+          init-shell: none
       - name: Run the suites
-        run: |
-          read -ra suites <<<"$WORKSPACE_SUITES"
-          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run "${suites[@]}"
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run workspace
         timeout-minutes: 100
       - name: Make the caches readable
         if: always()
@@ -118,7 +114,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           cache-on-failure: true
-      - uses: mamba-org/setup-micromamba@v3 # installs Traefik for config-flow
+      - uses: mamba-org/setup-micromamba@v3 # installs cargo-nextest, and Traefik for config-flow
         with:
           init-shell: none
       - uses: actions/download-artifact@v8
@@ -128,9 +124,7 @@ jobs:
           path: target/released
       - run: mkdir -p target/released && chmod -R +x target/released # artifacts lose their file modes
       - name: Run the suites
-        run: |
-          read -ra suites <<<"$LINT_SUITES $WORKSPACE_SUITES"
-          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run "${suites[@]/#/--exclude=}"
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run --exclude lint --exclude workspace
         timeout-minutes: 100
       - name: Make the caches readable
         if: always()
@@ -150,5 +144,5 @@ jobs:
         with:
           cache-on-failure: true
           key: ${{ matrix.runner }}
-      - run: cargo test --workspace --locked --no-fail-fast
+      - run: cargo test --workspace --features suites --locked --no-fail-fast
         timeout-minutes: 100

@@ -11,9 +11,10 @@ import subprocess
 import tempfile
 import unittest
 from collections.abc import Iterator
+from pathlib import Path
 
 import balsa
-from lab import NODE, free_ports
+from local_cluster import LocalCluster
 
 # More than two pages of a listing, and more than two batches of a deletion.
 MANY = 2_100
@@ -24,18 +25,10 @@ TXN_OPERATIONS_MAX = 128
 @contextlib.contextmanager
 def cluster(size: int) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
     """Starts an empty cluster, and yields its processes by endpoint."""
-    addresses = [f"127.0.0.1:{port}" for port in free_ports(2 * size)]
-    peers = ",".join(f"{slot}={address}" for slot, address in enumerate(addresses[size:]))
-
-    with contextlib.ExitStack() as stack:
-        nodes = {}
-        for slot, address in enumerate(addresses[:size]):
-            command = [NODE, "serve", "--slot", str(slot), "--listen", address, "--peer-listen", addresses[size + slot]]
-            command += ["--initial-peers", peers, "--founding-wait-ms", "0"]
-            directory = stack.enter_context(tempfile.TemporaryDirectory())
-            nodes[address] = stack.enter_context(subprocess.Popen(command, cwd=directory, env={}, stderr=subprocess.DEVNULL))
-            stack.callback(nodes[address].kill)
-        yield nodes
+    with tempfile.TemporaryDirectory() as work, LocalCluster(Path(work), size) as local:
+        for slot in range(size):
+            local.start_node(slot)
+        yield {local.address(slot): node for slot, node in local.nodes.items()}
 
 
 class OneNode(unittest.TestCase):

@@ -13,7 +13,8 @@ import traceback
 from pathlib import Path
 
 from hosts import real_hosts
-from lab import NODE, Driver, Failed, Lab, eventually
+from lab import Driver, Failed, Lab, eventually
+from local_cluster import node_binary
 from pool import a_worker_pool
 
 HERE = Path(__file__).parent
@@ -292,8 +293,8 @@ async def a_recreated_cluster(lab, drivers, _):
 
 async def a_restore(lab, drivers, _):
     lab.stop()
-    addresses = ["--advertise", f"127.0.0.1:{lab.proxies[0]}", "--peer-advertise", f"127.0.0.1:{lab.peers[0]}"]
-    lab.run(NODE, "restore", "backup", "--data", "restored", "--yes", *addresses)
+    addresses = ["--advertise", f"127.0.0.1:{lab.proxies[0]}", "--peer-advertise", f"127.0.0.1:{lab.peer_ports[0]}"]
+    lab.run(node_binary(), "restore", "backup", "--data", "restored", "--yes", *addresses)
     lab.start_node(0, "--data", "restored")
     await lab.wait_until_ready()
     await mirrors_show(drivers, {"b": 2, "z": 1})
@@ -313,7 +314,7 @@ async def a_restore(lab, drivers, _):
 
 async def endpoints_of_two_clusters(lab, drivers, _):
     """A client stays with its cluster, and a new one refuses to choose."""
-    lab.start_node(1, "--data", "second", "--initial-peers", f"1=127.0.0.1:{lab.peers[1]}")
+    lab.start_node(1, "--data", "second", "--initial-peers", f"1=127.0.0.1:{lab.peer_ports[1]}")
     await lab.wait_until_ready()
 
     async def check(driver):

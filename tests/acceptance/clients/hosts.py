@@ -9,7 +9,8 @@ import sys
 from pathlib import Path
 
 import httpx
-from lab import eventually, free_ports
+from lab import eventually
+from local_cluster import free_ports
 
 JOBS = 24
 GUNICORN = "gunicorn --preload --workers 3 --bind 127.0.0.1:{port} host_app"

@@ -9,25 +9,12 @@ import os
 import random
 import shutil
 import signal
-import socket
 import ssl
 import subprocess
 from pathlib import Path
 
 import httpx
-
-NODE = os.environ["BALSA_NODE"]
-
-
-def free_ports(count):
-    """Returns ports below the range of outgoing connections, which could otherwise take the port of a killed node."""
-    found = []
-    for port in range(random.randrange(20_000, 30_000), 32_000):
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind(("127.0.0.1", port))
-            found.append(port)
-        if len(found) == count:
-            return found
+from local_cluster import LocalCluster
 
 
 async def eventually(what, check, seconds=40):
@@ -38,22 +25,16 @@ async def eventually(what, check, seconds=40):
     return result
 
 
-class Lab:
+class Lab(LocalCluster):
     def __init__(self, work):
-        self.work, ports = Path(work), free_ports(9)
-        self.ports, self.peers, self.proxies = ports[:3], ports[3:6], ports[6:]
-        self.nodes, self.connections = {}, set()
+        super().__init__(Path(work), 3, has_key=True, spare_ports=3)
+        self.proxies, self.connections = self.spare_ports, set()
         # The proxies' faults: the share of responses that are lost with their connection, and whether they accept connections.
         self.loss, self.dropped, self.is_cut = 0, 0, False
 
     async def start(self):
-        key = self.work / "cluster.key"
-        key.touch(0o600)
-        key.write_text(self.run(NODE, "new-key"))
-        (self.work / "ca.crt").write_text(self.run(NODE, "ca", "--cluster-key", key))
-        self.token = self.run(NODE, "admin-token", "--cluster-key", key).strip()
-        tls = ssl.create_default_context(cafile=self.work / "ca.crt")
-        self.http = httpx.AsyncClient(verify=tls, headers={"authorization": f"Bearer {self.token}"}, trust_env=False)
+        tls = ssl.create_default_context(cafile=self.ca)
+        self.http = httpx.AsyncClient(verify=tls, headers={"authorization": f"Bearer {self.admin_token}"}, trust_env=False)
         for slot in range(3):
             await asyncio.start_server(lambda *ends, slot=slot: self.relay(slot, *ends), "127.0.0.1", self.proxies[slot])
         await self.recreate()
@@ -74,22 +55,8 @@ class Lab:
         assert done.returncode == 0, done.stderr
         return done.stdout
 
-    def start_node(self, slot, *arguments):
-        peers = ",".join(f"{slot}=127.0.0.1:{port}" for slot, port in enumerate(self.peers))
-        command = f"serve --slot {slot} --cluster-key cluster.key --founding-wait-ms 0 --listen 127.0.0.1:{self.ports[slot]}"
-        command += f" --advertise 127.0.0.1:{self.proxies[slot]} --peer-listen 127.0.0.1:{self.peers[slot]}"
-        arguments = arguments or ("--data", f"data-{slot}", "--initial-peers", peers)
-        with open(self.work / f"node-{slot}.log", "a") as log:
-            self.nodes[slot] = subprocess.Popen([NODE, *command.split(), *arguments], cwd=self.work, stdout=log, stderr=log, env={})
-
-    def kill(self, slot):
-        node = self.nodes.pop(slot)
-        node.kill()
-        node.wait()
-
-    def stop(self):
-        for slot in list(self.nodes):
-            self.kill(slot)
+    def start_node(self, slot, *origin):
+        super().start_node(slot, "--advertise", f"127.0.0.1:{self.proxies[slot]}", origin=origin)
 
     @contextlib.contextmanager
     def paused(self, slot):

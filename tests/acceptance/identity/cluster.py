@@ -11,8 +11,10 @@ from pathlib import Path
 
 import grpc
 import requests
+from local_cluster import LocalCluster
 
-PORTS = itertools.count(20_000, 10)
+# The ports of the issuers, below those of the nodes.
+PORTS = itertools.count(10_000, 10)
 
 
 def wait_for(what, condition, seconds=30):
@@ -46,39 +48,22 @@ class Test(unittest.TestCase):
         return process
 
 
-class Cluster:
+class Cluster(LocalCluster):
     def __init__(self, test, issuers, size=1, flags=()):
-        self.test, self.root, self.issuers, self.flags = test, test.root, issuers, flags
-        self.ports = [next(PORTS) for _ in range(size)]
-        self.nodes = {}
-
-        self.key, self.ca = self.root / "cluster.key", self.root / "ca.crt"
-        self.key.touch(0o600)
-        self.key.write_text(self.node_command("new-key"))
-        self.ca.write_text(self.node_command("ca", "--cluster-key", self.key))
-        self.admin = self.node_command("admin-token", "--cluster-key", self.key).strip()
+        super().__init__(test.root, size, has_key=True, spare_ports=size)
+        self.issuers, self.flags, self.admin = issuers, flags, self.admin_token
+        test.addCleanup(self.stop)
 
         for slot in range(size):
             self.start(slot)
         self.wait_until_ready()
 
-    @staticmethod
-    def node_command(*arguments):
-        return subprocess.check_output(["balsa-node", *arguments], text=True)
-
     def start(self, slot, issuers=None):
-        port = self.ports[slot]
-        peers = ",".join(f"{at}=127.0.0.1:{other + 1}" for at, other in enumerate(self.ports))
-        command = ["balsa-node", "serve", "--data", self.root / f"data-{slot}", "--cluster-key", self.key, "--initial-peers", peers]
-        command += ["--listen", f"127.0.0.1:{port}", "--peer-listen", f"127.0.0.1:{port + 1}", "--etcd-listen", f"127.0.0.1:{port + 2}"]
-        command += ["--founding-wait-ms", "0", "--watch-progress-ms", "500", *self.flags]
-        command += ["--issuers", json.dumps(self.issuers if issuers is None else issuers)]
-        with open(self.root / f"log-{slot}", "a") as log:
-            self.nodes[slot] = self.test.spawn(command, stdout=log, stderr=log)
+        flags = ["--etcd-listen", f"127.0.0.1:{self.spare_ports[slot]}", "--watch-progress-ms", "500", *self.flags]
+        self.start_node(slot, *flags, "--issuers", json.dumps(self.issuers if issuers is None else issuers))
 
     def restart(self, slot, issuers=None):
-        self.nodes[slot].kill()
-        self.nodes[slot].wait()
+        self.kill(slot)
         self.start(slot, issuers)
         self.wait_until_ready()
 
@@ -91,9 +76,6 @@ class Cluster:
                 return False
 
         wait_for("the nodes", lambda: all(map(is_ready, self.nodes)))
-
-    def log(self, slot=0):
-        return (self.root / f"log-{slot}").read_text()
 
     def url(self, slot=0):
         return f"https://127.0.0.1:{self.ports[slot]}"
@@ -114,7 +96,7 @@ class Cluster:
 
         credentials = grpc.ssl_channel_credentials(self.ca.read_bytes(), key, certificate)
         options = [("grpc.max_metadata_size", 1 << 16), ("grpc.enable_http_proxy", 0)]
-        with grpc.secure_channel(f"127.0.0.1:{self.ports[0] + 2}", credentials, options) as channel:
+        with grpc.secure_channel(f"127.0.0.1:{self.spare_ports[0]}", credentials, options) as channel:
             try:
                 channel.unary_unary(f"/etcdserverpb.{method}")(message, timeout=30, metadata=[("token", token)] if token else [])
             except grpc.RpcError as error:

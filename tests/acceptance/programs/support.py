@@ -8,6 +8,8 @@ import time
 import unittest
 from pathlib import Path
 
+from local_cluster import LocalCluster
+
 TIMEOUT_SECONDS = 60
 
 
@@ -30,10 +32,10 @@ class ProgramTest(unittest.TestCase):
         self.work = Path(directory.name)
         self.work.chmod(0o755)
 
-        clients, peers = (f"127.0.0.1:{free_port()}" for _ in range(2))
+        cluster = self.enterContext(LocalCluster(self.work, 1))
+        cluster.start_node(0)
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("BALSA_")}
-        self.start(["balsa-node", "serve", "--data", "data", "--listen", clients, "--peer-listen", peers, "--initial-peers", f"0={peers}"])
-        self.environment["BALSA_ENDPOINTS"] = clients
+        self.environment["BALSA_ENDPOINTS"] = cluster.address(0)
 
     def start(self, command, directory=None):
         """Starts a process as a supervisor would. Its output goes to the file `log` in its directory."""
