@@ -55,7 +55,9 @@ impl Suite {
 
         let verdict = output.lines().last().and_then(|line| line.strip_prefix(&format!("{name}: ")));
         let line = match (&outcome, verdict) {
-            (Outcome::Passed | Outcome::Missed | Outcome::Failed, Some(verdict)) => format!("{name}: {verdict}\n"),
+            (Outcome::Passed | Outcome::Missed | Outcome::Failed, Some(verdict)) => {
+                format!("{name}: {verdict}\n")
+            }
             _ => format!("{name}: {outcome:?}\n"),
         };
         let mut summary = File::options().create(true).append(true).open(directory.join("summary")).unwrap();
@@ -103,7 +105,8 @@ fn classify(code: Option<i32>, output: &str, judges_times: bool) -> Outcome {
 
     // The test harness prints a dot for each test, without a line break.
     let is_notice = |line: &&str| {
-        line.starts_with("skipped: ") || [".skipped: ", ". skipped: ", "SKIPPED"].iter().any(|mark| line.contains(mark))
+        line.starts_with("skipped: ")
+            || [".skipped: ", ". skipped: ", "SKIPPED"].iter().any(|mark| line.contains(mark))
     };
     let mut notices = Vec::from_iter(output.lines().filter(is_notice));
     notices.dedup();
@@ -118,8 +121,10 @@ fn accepts(form: &str, outcome: &Outcome) -> bool {
 /// Returns the lines of a log that explain its failure.
 fn excerpt(output: &str) -> String {
     // `cargo test` reports each failure under a heading, and then continues with other crates.
-    let reports = output.split("\nfailures:\n\n").skip(1).filter_map(|rest| rest.split("\nfailures:\n").next());
-    let mut lines = Vec::from_iter(reports.flat_map(|it| it.split("\n---- ")).flat_map(|test| test.lines().take(8)));
+    let reports =
+        output.split("\nfailures:\n\n").skip(1).filter_map(|rest| rest.split("\nfailures:\n").next());
+    let mut lines =
+        Vec::from_iter(reports.flat_map(|it| it.split("\n---- ")).flat_map(|test| test.lines().take(8)));
     if lines.is_empty() {
         lines.extend(output.lines());
     }
@@ -145,7 +150,8 @@ fn only_a_clean_exit_without_a_skipped_check_passes_the_gate() {
 
 #[test]
 fn the_excerpt_has_the_failed_test_of_an_early_crate() {
-    let output = "\nfailures:\n\n---- a stdout ----\nthe cause\n\nfailures:\n".to_owned() + &"ok\n".repeat(100);
+    let output =
+        "\nfailures:\n\n---- a stdout ----\nthe cause\n\nfailures:\n".to_owned() + &"ok\n".repeat(100);
     assert!(excerpt(&output).contains("the cause"));
 }
 

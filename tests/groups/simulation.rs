@@ -8,4 +8,7 @@ suite!(model_check { gate: "--quick", long: "" });
 suite!(fuzz { gate: "--quick", long: "" });
 suite!(log_torture { gate: "--quick", long: "" });
 suite!(store_life { gate: "--quick", long: "" });
-suite!(injected_bugs { gate: "--quick commit-rule late-completion torn-tail-kept previous-not-authorized", long: "" });
+suite!(injected_bugs {
+    gate: "--quick commit-rule late-completion torn-tail-kept previous-not-authorized",
+    long: ""
+});

@@ -4,9 +4,11 @@ use balsa_harness::workspace;
 use serde_json::Value;
 use std::process::Command;
 
-/// The required libraries of each crate, keyed by the crate's directory.
+/// The required libraries of each crate, keyed by its name without `balsa-`. The node consists of the first three.
 const LIBRARIES: &[(&str, &[&str])] = &[
-    ("node", &["tokio", "axum", "prometheus"]),
+    ("node", &["tokio", "balsa-http", "balsa-shell"]),
+    ("http", &["axum"]),
+    ("shell", &["prometheus"]),
     ("client", &["tokio", "reqwest"]),
     ("deploy", &["tokio", "kube", "k8s-openapi", "serde_yaml"]),
 ];
@@ -18,8 +20,8 @@ fn each_crate_depends_on_its_required_libraries() {
     let output = cargo.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
-    for (directory, libraries) in LIBRARIES {
-        let name = format!("balsa-{directory}");
+    for (short_name, libraries) in LIBRARIES {
+        let name = format!("balsa-{short_name}");
         let package = metadata["packages"].as_array().unwrap().iter().find(|package| package["name"] == name);
         let dependencies =
             package.unwrap_or_else(|| panic!("{name} is not in the workspace"))["dependencies"]

@@ -5,8 +5,10 @@
 //! result in `GET /v1/cluster`. The CLI, the kubectl plugin and the operator [`merge`] the results of all members.
 //!
 //! To add a finding:
-//! 1. Add its fact to [`StatusFacts`], and collect it in `node/service/src/status/cluster_status.rs`.
-//! 2. Write its rule as a file in `rules`, and add a line to the table in `rules/mod.rs`.
+//! 1. Add its fact to [`StatusFacts`]. Collect it in `node/status/src/facts.rs` if the engine's status has it, and
+//!    otherwise in `node/service/src/status/cluster_status.rs`.
+//! 2. Write its rule as a file in `rules`, such as `rule_not_in_force.rs`. In `rules/mod.rs`, declare the module and add
+//!    the code. [`FindingCode::note`] leaves the verdict unchanged, and `FindingCode::about` takes a severity.
 //! 3. Give it a row in `docs/reference/diagnostics.md`, and a heading in `docs/runbook.md`.
 
 pub mod credential;

@@ -8,8 +8,8 @@ use balsa_wire::backup_status::BackupStatus;
 use balsa_wire::cluster::{ClusterAnswer, Health};
 use balsa_wire::verdict::{Finding, Tone, Verdict};
 
-/// Completes the `diagnosis` of one node's view, `cluster`, with what only the other members know: their notes,
-/// integrity problems and outdated peers, and the [merged](BackupStatus::merge) state of the `backups`.
+/// Completes the `diagnosis` of one node's view, `cluster`, with what only the other members know: the findings
+/// that do not follow from such a view, and the [merged](BackupStatus::merge) state of the `backups`.
 ///
 /// `reports` has each member's slot and findings. The first to report on a subject prevails.
 pub fn merge<'a>(
@@ -56,7 +56,7 @@ fn add_first_hand(findings: &mut Vec<Finding>, slot: u32, reported: &[Finding]) 
     let is_news = |finding: &&Finding| {
         let is_first_hand = finding.slots.is_empty() || finding.slots == [slot];
         let is_known = findings.iter().any(|known| has_same_subject(known, finding));
-        (is_note(finding) || finding.code == FindingCode::IntegrityProblem) && is_first_hand && !is_known
+        (is_note(finding) || !follows_from_view(finding)) && is_first_hand && !is_known
     };
     let news: Vec<Finding> = reported.iter().filter(is_news).cloned().collect();
     findings.extend(news);
@@ -68,6 +68,22 @@ fn add_first_hand(findings: &mut Vec<Finding>, slot: u32, reported: &[Finding]) 
             findings.push(outdated.clone());
         }
     }
+}
+
+/// Returns whether a problem is derived from a view of the members, of which only one may count.
+fn follows_from_view(finding: &Finding) -> bool {
+    let codes = [
+        FindingCode::MemberOutdated,
+        FindingCode::NoLeader,
+        FindingCode::QuorumAtRisk,
+        FindingCode::MemberDown,
+        FindingCode::StoreDamaged,
+        FindingCode::FsyncSlow,
+        FindingCode::DiskFilling,
+        FindingCode::MemberLags,
+        FindingCode::QuorumNotSpread,
+    ];
+    codes.iter().any(|code| finding.code == *code)
 }
 
 fn has_same_subject(one: &Finding, other: &Finding) -> bool {

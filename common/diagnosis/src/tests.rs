@@ -456,6 +456,17 @@ fn a_member_that_ignores_outdated_peers_changes_the_verdict_of_a_leader_that_doe
 }
 
 #[test]
+fn a_member_adds_a_warning_of_a_new_kind_but_not_its_own_view_of_the_quorum() {
+    let cluster = seen("+++", true);
+    for (code, tone) in [("BalsaNew", Tone::Warning), ("BalsaNoLeader", Tone::Good)] {
+        let note = FindingCode::LimitNear.note("It is so.".into(), Vec::new());
+        let reported = [Finding { code: code.into(), tone: Tone::Warning, slots: vec![2], ..note }];
+        let merged = merge(&cluster, diagnose(&StatusFacts::of(cluster.clone())), [(2, &reported[..])], None);
+        assert_eq!(merged.verdict.tone, tone, "{code}");
+    }
+}
+
+#[test]
 fn the_manual_describes_every_code() {
     let reference = include_str!("../../../docs/reference/diagnostics.md");
     let runbook = include_str!("../../../docs/runbook.md");

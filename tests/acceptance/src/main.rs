@@ -38,9 +38,12 @@ mod tests {
     fn the_table_of_suites_lists_exactly_those_that_exist() {
         let root = balsa_harness::workspace();
         let groups = std::fs::read_dir(root.join("tests/groups")).unwrap();
-        let table: String = groups.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
-        let rows = table.lines().filter_map(|row| row.strip_prefix("suite!(")).filter(|row| !row.contains(" runs"));
-        let listed: BTreeSet<String> = rows.filter_map(|row| Some(row.split_once(' ')?.0.replace('_', "-"))).collect();
+        let table: String =
+            groups.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
+        let rows =
+            table.lines().filter_map(|row| row.strip_prefix("suite!(")).filter(|row| !row.contains(" runs"));
+        let listed: BTreeSet<String> =
+            rows.filter_map(|row| Some(row.split_once(' ')?.0.replace('_', "-"))).collect();
 
         let scripts = std::fs::read_dir(root.join("tests/acceptance/scripts")).unwrap();
         let mut existing: BTreeSet<String> =

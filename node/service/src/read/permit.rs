@@ -68,8 +68,11 @@ mod tests {
 
     #[test]
     fn a_view_has_only_the_keys_that_were_checked() {
-        let trace = RequestTrace::start(ConnectionInfo::default());
-        let context = RequestContext::new(service_without_engine(), trace);
+        let service = service_without_engine();
+        let caller = Caller::unauthenticated().reauthorized(&service.view());
+        let mut context = RequestContext::new(service, RequestTrace::start(ConnectionInfo::default()));
+        context.caller = caller;
+
         let readable = |can| {
             let view = context.view_for(can, Scope::One(b"a")).unwrap().into_view();
             [view.get(b"a").is_ok(), view.get(b"b").is_ok()]
