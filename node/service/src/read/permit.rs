@@ -24,9 +24,9 @@ impl Permit<'_> {
     /// Restricts a view to the permitted keys.
     pub(super) fn restrict(self, view: View) -> View {
         match self.0 {
-            Keys::None => view.restricted_to([]),
-            Keys::In(scope) => view.restricted_to([scope]),
-            Keys::ReadBy(txn) => view.restricted_to(keys_read_by(txn)),
+            Keys::None => view.restricted_to(&[]),
+            Keys::In(scope) => view.restricted_to(&[scope]),
+            Keys::ReadBy(txn) => view.restricted_to(&keys_read_by(txn)),
         }
     }
 }

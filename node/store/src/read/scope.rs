@@ -14,23 +14,47 @@ use crate::access::{Scope, Spans};
 use crate::error::StoreError;
 use crate::format::rows::KeyRange;
 
+/// The keys that a view may read.
+#[derive(Clone)]
+pub(crate) enum Restriction {
+    /// One key, which is the usual case, and takes only one allocation.
+    Key(Arc<[u8]>),
+    Ranges(Arc<Spans>),
+}
+
+impl Restriction {
+    fn allows(&self, keys: Scope<'_>) -> bool {
+        match (self, keys) {
+            (Restriction::Ranges(ranges), _) => ranges.have(&keys),
+            (Restriction::Key(own), Scope::One(key)) => **own == *key,
+            (Restriction::Key(own), Scope::Range(start, end)) => {
+                **own == *start && end.and_then(|end| end.strip_suffix(&[0])) == Some(start)
+            }
+            (Restriction::Key(_), Scope::Any) => true,
+        }
+    }
+}
+
 impl View {
     /// Returns a view that reads only the keys in `scopes`, and fails with [`StoreError::OutOfScope`] for others.
     /// An earlier restriction is not lifted.
-    pub fn restricted_to<'a>(self, scopes: impl IntoIterator<Item = Scope<'a>>) -> View {
-        let allowed = scopes.into_iter().filter(|scope| self.check_scope(*scope).is_ok());
-        let ranges = allowed.filter_map(|scope| match scope {
+    pub fn restricted_to(self, scopes: &[Scope<'_>]) -> View {
+        if let [Scope::One(key)] = *scopes
+            && self.check_key(key).is_ok()
+        {
+            return View { scope: Some(Restriction::Key(key.into())), ..self };
+        }
+
+        let allowed = scopes.iter().filter(|scope| self.check_scope(**scope).is_ok());
+        let ranges = allowed.filter_map(|scope| match *scope {
             Scope::Any => None,
-            Scope::One(key) => {
-                let end = Bytes::from(successor(key));
-                Some((end.slice(..key.len()), Some(end)))
-            }
+            Scope::One(key) => Some((Bytes::copy_from_slice(key), Some(successor(key).into()))),
             Scope::Range(start, end) => {
                 Some((Bytes::copy_from_slice(start), end.map(Bytes::copy_from_slice)))
             }
         });
-        let scope = Some(Arc::new(Spans::union(ranges.collect())));
-        View { scope, ..self }
+        let ranges = Arc::new(Spans::union(ranges.collect()));
+        View { scope: Some(Restriction::Ranges(ranges)), ..self }
     }
 
     /// Returns this view without its restriction, for a read that has checked its keys and needs further rows.
@@ -65,7 +89,7 @@ impl View {
 
     fn check_scope(&self, keys: Scope<'_>) -> Result<(), StoreError> {
         match &self.scope {
-            Some(scope) if !scope.have(&keys) => Err(StoreError::OutOfScope),
+            Some(scope) if !scope.allows(keys) => Err(StoreError::OutOfScope),
             _ => Ok(()),
         }
     }
@@ -120,11 +144,14 @@ mod tests {
 
     #[test]
     fn a_restricted_view_reads_no_other_key() {
-        let view = view().restricted_to([Scope::One(b"a")]);
-        assert_eq!(read(&view, b"a"), [true; 13]);
-        assert_eq!(read(&view, b"b"), [false; 13]);
-        assert!(view.recent_changes(0, |_| true, 10, 100).is_err());
-        assert_eq!(read(&view.restricted_to([Scope::One(b"b")]), b"b"), [false; 13]);
+        for scope in [Scope::One(b"a"), Scope::Range(b"a", Some(b"b"))] {
+            let view = view().restricted_to(&[scope]);
+            assert_eq!(read(&view, b"a"), [true; 13]);
+            assert_eq!(read(&view, b"b"), [false; 13]);
+            assert!(view.range(Bound::Included(b"a"), Bound::Unbounded, 1, 100).is_err());
+            assert!(view.recent_changes(0, |_| true, 10, 100).is_err());
+            assert_eq!(read(&view.restricted_to(&[Scope::One(b"b")]), b"b"), [false; 13]);
+        }
     }
 
     fn key() -> impl Strategy<Value = Vec<u8>> {
@@ -138,7 +165,7 @@ mod tests {
             (start, end) in (any::<Bound<()>>(), any::<Bound<()>>()),
             (first, last) in (key(), key()),
         ) {
-            let view = view().restricted_to(allowed.iter().map(|(start, end)| Scope::Range(start, end.as_deref())));
+            let view = view().restricted_to(&Vec::from_iter(allowed.iter().map(|(start, end)| Scope::Range(start, end.as_deref()))));
             let keys: KeyRange<'_> = (start.map(|()| &first[..]), end.map(|()| &last[..]));
 
             // Keys of up to three bytes include every bound and its successor.

@@ -12,7 +12,8 @@ use bytes::Bytes;
 
 use super::history::Scan;
 use super::live_scan::LiveScan;
-use crate::access::{Access, Spans};
+use super::scope::Restriction;
+use crate::access::Access;
 use crate::command::Value;
 use crate::error::StoreError;
 use crate::format::periods::HistorySize;
@@ -98,7 +99,7 @@ impl Reader {
 pub struct View {
     pub(crate) state: Arc<Published>,
     /// The keys that this view may read, if it is [restricted](View::restricted_to).
-    pub(crate) scope: Option<Arc<Spans>>,
+    pub(crate) scope: Option<Restriction>,
 }
 
 impl View {
