@@ -278,6 +278,9 @@ fn spawn(program: &Path, arguments: &[String], directory: &Path) -> anyhow::Resu
     for variable in PER_NODE_VARIABLES {
         command.env_remove(variable);
     }
+    // A node that outlived a killed `dev` would keep its ports and its data directory.
+    balsa_sys::tie_to_parent(command.as_std_mut());
+
     command
         .args(arguments)
         .stdin(Stdio::null())

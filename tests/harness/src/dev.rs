@@ -64,7 +64,7 @@ pub async fn wait_until_healthy(base_port: u16) -> Outcome<()> {
     Ok(())
 }
 
-/// Stops the command if it still runs, with SIGINT, because SIGKILL would leave its nodes running.
+/// Stops the command if it still runs, with SIGINT, so that it waits for its nodes.
 pub async fn stop(dev: &mut Process) {
     if dev.pid().is_some() {
         let _ = dev.signal(Signal::INT);

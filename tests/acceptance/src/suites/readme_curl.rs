@@ -1,14 +1,15 @@
 //! The `readme-curl` test: runs the README's four curl commands against each node of a `dev` cluster, and
-//! again after a restart of the whole cluster, which must keep its data.
+//! again after a restart of the whole cluster, which must keep its data. Then it kills `dev`, whose nodes must stop.
 //!
 //! Responses are compared exactly, including revisions, because there are no other writers.
 
 use balsa_harness::binary;
-use balsa_harness::cluster::WAIT_TIMEOUT;
+use balsa_harness::cluster::{WAIT_TIMEOUT, eventually};
 use balsa_harness::dev::{self, NODES};
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
 use balsa_harness::process::Process;
 use rustix::process::Signal;
+use std::net::TcpStream;
 use std::process::Command;
 use std::time::Instant;
 
@@ -48,6 +49,14 @@ async fn lines(dev: &mut Process, base_port: u16) -> Outcome<String> {
         let status = dev.wait_for_exit(WAIT_TIMEOUT).await?;
         ensure(status.success(), || format!("dev ended with {status} after Ctrl-C"))?;
         println!("  stopped {:.1} s after Ctrl-C", stopping.elapsed().as_secs_f64());
+    }
+
+    if cfg!(target_os = "linux") {
+        dev::start(dev, base_port).await?;
+        dev.signal(Signal::KILL)?;
+        let is_closed = |node| TcpStream::connect(("127.0.0.1", base_port + node)).is_err();
+        let has_stopped = async || Ok((0..NODES).all(is_closed).then_some(()));
+        eventually("the nodes of a killed dev to stop", WAIT_TIMEOUT, has_stopped).await?;
     }
     Ok(format!("{} correct answers to curl, on {NODES} nodes, before and after a restart", session.compared))
 }
