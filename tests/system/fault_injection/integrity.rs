@@ -220,7 +220,7 @@ async fn diverged_data_is_set_aside_once_and_its_keys_can_be_exported() -> Outco
     wait_until_healthy(&cluster, 0).await
 }
 
-/// Follows the procedure in `docs/operating/volume-snapshots.md`.
+/// Follows the procedure in `docs/operating/recovery.md`.
 #[tokio::test(flavor = "multi_thread")]
 async fn recovering_restored_volumes_issues_no_fencing_token_twice() -> Outcome<()> {
     async fn token(cluster: &Cluster) -> Outcome<u64> {

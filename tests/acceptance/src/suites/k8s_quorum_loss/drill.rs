@@ -33,7 +33,7 @@ pub(super) async fn run(original: &Namespace, copy: &Namespace) -> Outcome<Strin
     release.wait_for_writes(100, WAIT_TIMEOUT).await?;
 
     let image = format!("image.repository={},image.pullPolicy=Never", copy.lab().image());
-    let commands = documented("operating/volume-snapshots.md", "drill-key")?
+    let commands = documented("operating/recovery.md", "drill-key")?
         .replace("--namespace balsa", &format!("--namespace {}", original.name()))
         .replace("--namespace drill", &format!("--namespace {}", copy.name()))
         .replace("--set ", &format!("--set {image},{NO_POLICY},"));
