@@ -87,7 +87,7 @@ const IN_LOG: &str = "log/1.log";
 /// The environment variable that tells the child process which directory to write to before its simulated
 /// power loss.
 const WRITES_IN: &str = "BALSA_TEST_WRITES_IN";
-const TEST: &str = "nemesis::power_loss_keeps_synced_data_and_drops_unsynced_data_at_random";
+const TEST: &str = "fault_injection::nemesis::power_loss_keeps_synced_data_and_drops_unsynced_data_at_random";
 
 /// Writes three files: a synced file, an unsynced file, and a log file with one synced sector followed by an
 /// unsynced one.

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 /// The environment variable that passes the store's directory to the child process.
 const WORKS_IN: &str = "BALSA_TEST_STORE_IN";
-const TEST: &str = "power::durable_data_survives_power_loss_at_any_call";
+const TEST: &str = "fault_injection::power::durable_data_survives_power_loss_at_any_call";
 /// The end of the message that the disk fault library prints when it terminates a process.
 const AS_TOLD: &str = "as ordered";
 /// The number of log entries applied between two store flushes.
