@@ -183,6 +183,9 @@ impl Undo<'_> {
                 }
             }
             Some(_) => {}
+            None if plan.writes.unwrap_or_default() == 0 && self.is_prefix_unused().await? => {
+                return Err(self.no_such_change());
+            }
             None => {
                 output.note_keys(
                     &plan.leased,
@@ -277,6 +280,13 @@ impl Undo<'_> {
             ));
         }
         Ok(totals)
+    }
+
+    /// Returns whether the request has a prefix without any keys, which suggests a typo.
+    async fn is_prefix_unused(&self) -> Result<bool, CliError> {
+        let prefix = &self.request.prefix;
+        let mut keys = self.client.range().prefix(prefix).keys_only().limit(1);
+        Ok(!prefix.is_empty() && keys.page().await?.is_none_or(|page| page.items.is_empty()))
     }
 
     fn no_such_change(&self) -> CliError {

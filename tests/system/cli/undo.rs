@@ -72,6 +72,8 @@ async fn going_back_says_what_it_reverts_and_needs_a_zone() -> Outcome<()> {
     store.sh("for value in 1 2 3; do $balsa put shop/a $value; done", "").await?;
     let (_, advice) = store.sh("! $balsa undo shop/ && ! $balsa undo shop/ --to 1", "").await?;
     assert_eq!(advice.matches("balsa undo --prefix 'shop/'").count(), 2, "{advice}");
+    let (_, error) = store.sh("! $balsa undo --prefix shpo/ --to 1", "").await?;
+    assert!(error.contains("has changed a key that starts with `shpo/`"), "{error}");
     let (_, note) = store.sh("$balsa undo --prefix shop/ --to 1 --dry-run", "").await?;
     assert!(note.contains("reverts 2 later writes"), "{note}");
     // East of Greenwich, the same digits are a time before the history.
