@@ -219,6 +219,7 @@ impl Connections {
 }
 
 /// Starts building a plain HTTP client for a server other than Balsa, without proxies or redirects.
+#[cfg(feature = "tls")]
 pub fn direct_client() -> Result<reqwest::ClientBuilder, SetupError> {
     let builder = Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
     Ok(builder.dns_resolver(Dns::system()).tls_backend_preconfigured(tls_config(None)?))

@@ -113,7 +113,9 @@ pub mod internal {
     pub use crate::atomic_file::{GROUP_READABLE, is_open_as, resolve_symlinks};
     pub use crate::backup::verify_from;
     pub use crate::client::{NodeStatus, with_json};
-    pub use crate::connections::{describe, direct_client};
+    pub use crate::connections::describe;
+    #[cfg(feature = "tls")]
+    pub use crate::connections::direct_client;
     pub use crate::credentials::{DEFAULTS, Defaults, Renew, Token, set_variable};
     pub use crate::expected_cluster::ExpectedCluster;
     pub use crate::file_access::{admit_readers, copy as copy_access};

@@ -13,7 +13,7 @@ suite!(scripts needs "linters" runs ".ci/lint scripts" { ci: "", gate: "" });
 suite!(site needs "node" runs "docs/site/build" { ci: "", gate: "" });
 suite!(client_library runs
     "cargo clippy --package balsa-client --no-default-features --locked --target-dir ${CARGO_TARGET_DIR:-target}/lint -- -D warnings"
-    { gate: "" });
+    { ci: "", gate: "" });
 suite!(go_vet needs "go" runs
     "go -C tests/acceptance/etcd/go vet ./client ./holder ./migrate ./partition ./robust && go -C tests/acceptance/peers vet ."
     { gate: "" });
