@@ -2,7 +2,7 @@
 //! should do.
 //!
 //! [`diagnose`] is a pure function from one node's [`StatusFacts`] to a verdict and findings. The node serves the
-//! result in `GET /v1/cluster`. The CLI, the kubectl plugin and the operator [`merge`] the results of all members.
+//! result in `GET /v1/cluster`. The CLI, the kubectl plugin and the operator [`merge()`] the results of all members.
 //!
 //! To add a finding:
 //! 1. Add its fact to [`StatusFacts`]. Collect it in `node/status/src/facts.rs` if the engine's status has it, and

@@ -6,7 +6,7 @@
 //!                                       └─▶ wait for a leader
 //! ```
 //! [`Writes`] holds each write until it has an outcome, and the [window](crate::writes::write_window) bounds the
-//! queues to the quorum. A write for which the disks have no space yet is [held](crate::writes::held).
+//! queues to the quorum. A write for which the disks have no space yet is [held].
 
 mod held;
 mod pending;

@@ -234,7 +234,7 @@ impl Caller {
         }
     }
 
-    /// Returns the error for the caller's credentials, if [`Caller::reauthorized`] found them revoked or
+    /// Returns the error for the caller's credentials, if `Caller::reauthorized` found them revoked or
     /// expired.
     pub fn revocation(&self) -> Option<AccessError> {
         self.revocation.as_deref().cloned()

@@ -1,4 +1,4 @@
-//! Verification of Kubernetes service account tokens. [`balsa_node::kubernetes`] supplies the signing keys.
+//! Verification of Kubernetes service account tokens. `balsa_node::kubernetes` supplies the signing keys.
 
 use super::signing_keys::{SigningKeys, VerifyError};
 use balsa_tls::jwt::{ServiceAccountKeys, VerifiedToken};
