@@ -236,17 +236,20 @@ impl Storage {
 
     /// Returns the sizes that this node reports to its peers, once its disk has been measured.
     fn own_report(&self, context: &Context) -> Option<SpaceReport> {
-        // A member without a store cannot wait for lost space to return.
+        // A member without a store cannot wait for lost space to return. After a restart, it no longer knows that
+        // it has discarded its store.
         let capacity_bytes = self.disks.own_capacity_bytes();
         let has_discarded_store = self.catch_up.has_discarded_store;
+        let store_bytes = self.disks.own_space()?.store_bytes;
+        let lacks_store = has_discarded_store || (context.is_damaged && store_bytes == 0);
         let recent_capacity_bytes =
-            if has_discarded_store { capacity_bytes } else { self.disks.own_recent_capacity_bytes() };
+            if lacks_store { capacity_bytes } else { self.disks.own_recent_capacity_bytes() };
 
         Some(SpaceReport {
             capacity_bytes,
             recent_capacity_bytes,
             room_bytes: self.disks.own_room_bytes(),
-            store_bytes: self.disks.own_space()?.store_bytes,
+            store_bytes,
             key_bytes: self.history.key_bytes,
             data_bytes: self.own_data_bytes(context),
             shortfall: self.catch_up.shortfall,

@@ -72,6 +72,16 @@ fn a_node_that_starts_on_a_full_volume_reports_the_loss_only_after_a_minute() {
 }
 
 #[test]
+fn a_node_that_restarts_after_discarding_its_store_reports_the_loss_at_once() {
+    for (store_bytes, expected_bytes) in [(0, SMALL), (KEYS, LARGE)] {
+        let mut node = Node::starting(3, with_headroom()).follows();
+        node.give(Event::StoreDamaged { applied: node.engine.raft().applied_index() });
+        node.give(Event::Space(Space { volume_bytes: Some(LARGE + RESERVED), ..disk(SMALL, store_bytes) }));
+        assert_eq!(node.engine.space_report_of(ME).unwrap().recent_capacity_bytes, expected_bytes);
+    }
+}
+
+#[test]
 fn a_leader_that_loses_its_space_drops_no_history_for_the_writes_that_wait() {
     let mut node = leading_with_follower(LARGE);
     (0..2).for_each(|_| node.give(Event::Space(Space { free_bytes: 0, ..disk(0, KEYS + 10_000) })));
