@@ -5,8 +5,6 @@ suite!(system_faults needs "base" runs
     { ci: "", gate: "" });
 suite!(nemesis needs "base root loop-devices" { ci: "--quick", gate: "--quick --minutes 6 --every-kind", long: "" });
 suite!(degraded needs "base root loop-devices" { gate: "--quick", long: "" });
-suite!(crash_loop { ci: "--quick", gate: "--quick", long: "" });
-suite!(membership { gate: "--quick", long: "" });
 suite!(bad_input { ci: "--quick", gate: "--quick", long: "" });
 suite!(noisy_client { ci: "--quick", gate: "--quick", long: "" });
 suite!(undo { ci: "--quick --only-random", gate: "--quick", long: "" });

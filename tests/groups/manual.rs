@@ -1,6 +1,5 @@
 //! What the manual and the API description show, with real hosts and identity providers.
 
-suite!(readme_curl needs "base" { ci: "--quick", gate: "--quick", long: "" });
 suite!(docs needs "base node go java nginx zsh" { ci: "--quick", gate: "", long: "" });
 suite!(user_input needs "base" { ci: "--quick", gate: "--quick", long: "" });
 suite!(cli_output needs "base" { ci: "--quick", gate: "--quick", long: "" });

@@ -8,6 +8,7 @@ mod certificates;
 mod cli;
 mod cluster;
 mod cluster_key;
+mod dev;
 mod etcd;
 mod etcd_import;
 mod etcd_users;

@@ -39,6 +39,7 @@ pub mod volume;
 
 // Commands with expected output
 pub mod page;
+pub mod readme;
 pub mod transcript;
 
 /// Returns the root directory of the repository.

@@ -13,7 +13,7 @@ use balsa_client::failover::{self, Plan};
 use balsa_wire::cluster::Phase;
 use std::time::{Duration, Instant};
 
-/// Options of the `membership` test.
+/// The options of a run.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The number of times to grow and shrink the cluster.
@@ -48,7 +48,7 @@ const REPLACED: usize = 2;
 /// How long the load runs undisturbed at the beginning and at the end.
 const CALM: Duration = Duration::from_secs(1);
 
-/// Runs the `membership` test, and returns its measurements.
+/// Changes the membership under load, and returns the measurements.
 pub async fn run(options: &Options) -> Outcome<String> {
     disk::require_real()?;
     let mut walk = Walk::begin().await?;

@@ -1,7 +1,8 @@
 //! `failover`: the client crate's failover test, which stops the leader many times under load.
 //!
 //! No acknowledged write may be lost, none applied twice, and no operation may fail within its deadline. The
-//! time without writes after the leader is stopped must stay within the limits.
+//! time without writes after the leader is stopped must stay within the limits. Then the same load runs while the
+//! [membership changes](membership).
 
 use crate::verdict::{Verdict, miss};
 use balsa_client::failover::{self, Plan, Report};
@@ -9,6 +10,7 @@ use balsa_harness::cluster::Cluster;
 use balsa_harness::disk;
 use balsa_harness::failure::{Context, Outcome};
 use balsa_harness::leader_stop::{LeaderStopper, StopMethod, ensure_no_failures, plan};
+use balsa_harness::membership::{self, Load};
 use std::time::Duration;
 
 const NODES: usize = 3;
@@ -24,7 +26,7 @@ pub(crate) struct Arguments {
     /// The number of times to stop the leader [default: 20, quick: 5]
     #[arg(long, visible_alias = "kills")]
     stops: Option<u32>,
-    /// Leave out the handovers after SIGTERM. Their limit is for an optimized build.
+    /// Leave out the handovers after SIGTERM and the membership changes. Their limits are for an optimized build.
     #[arg(long)]
     only_kills: bool,
 }
@@ -35,7 +37,9 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> 
     if arguments.only_kills {
         return Ok(killed);
     }
-    Ok(killed.and(run_with(StopMethod::Terminate, arguments, quick).await?))
+    let terminated = run_with(StopMethod::Terminate, arguments, quick).await?;
+    let changes = membership::Options { rounds: if quick { 1 } else { 3 }, load: Load::default() };
+    Ok(killed.and(terminated).and(membership::run(&changes).await?.into()))
 }
 
 async fn run_with(how: StopMethod, arguments: &Arguments, quick: bool) -> Outcome<Verdict> {

@@ -9,12 +9,12 @@
 //!    binary that `BALSA_HELM3` names, if it is set. The quick form skips this part.
 
 use super::k8s_backup::steps::ensure_contains;
-use super::readme_curl::Session;
 use balsa_harness::cluster::eventually_at;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
 use balsa_harness::k8s::{
     Disruptions, Forward, NAME, Namespace, PodWatch, Release, chart, documented, paste, run_command,
 };
+use balsa_harness::readme::Session;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 

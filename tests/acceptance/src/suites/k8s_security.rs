@@ -11,11 +11,11 @@ mod service;
 mod upgrades;
 
 use super::k8s_chart::{load_previous_image, previous_chart};
-use super::readme_curl::Session;
 use balsa_harness::binary;
 use balsa_harness::cluster::eventually;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
 use balsa_harness::k8s::{Forward, Load, NAME, Namespace, Release, Steady, deploy, is_401};
+use balsa_harness::readme::Session;
 use balsa_tls::{ClusterKeys, new_key};
 use balsa_wire::base64;
 use serde_json::{Value, json};
@@ -123,7 +123,7 @@ async fn serve_authorized_clients(release: &Release<'_>) -> Outcome<String> {
     let namespace = release.namespace();
     release.wait_until_healthy(MEMBERS, LIMIT).await?;
     let forward = Forward::open(namespace, &format!("service/{NAME}"), 3000).await?;
-    let mut session = Session::new();
+    let mut session = Session::default();
     session.four_lines(forward.port())?;
     for (path, served) in [("livez", true), ("readyz", true), ("metrics", true), ("exampleKey", false)] {
         let response = release.stranger(&format!("{NAME}-0"), path).await;

@@ -14,7 +14,6 @@ pub(crate) mod bench_secure;
 pub(crate) mod bench_threads;
 pub(crate) mod client_driver;
 pub(crate) mod config_flow;
-pub(crate) mod crash_loop;
 pub(crate) mod degraded;
 pub(crate) mod disk_growth;
 pub(crate) mod docs;
@@ -40,12 +39,10 @@ pub(crate) mod kubernetes_load;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod many_keys;
-pub(crate) mod membership;
 pub(crate) mod nemesis;
 pub(crate) mod noisy_client;
 pub(crate) mod openapi;
 pub(crate) mod overload;
-pub(crate) mod readme_curl;
 pub(crate) mod released;
 pub(crate) mod security;
 pub(crate) mod slow_follower;
@@ -82,8 +79,6 @@ macro_rules! subcommands {
 
 subcommands! {
     name, quick;
-    /// Runs the README's curl commands on each node of a dev cluster, before and after a restart.
-    ReadmeCurl => run(readme_curl::run()),
     /// Runs every command in the documentation, with a new cluster for each page. Quick: no Go and Java.
     Docs(arguments: docs::Arguments) => run(docs::run(&arguments, quick)),
     /// Checks that realistic user input gives either the expected result or an error that names the cause.
@@ -107,19 +102,14 @@ subcommands! {
     /// compares CPU time, latency, memory and disk use. Needs 15 GB of disk. Quick: a small store and a short
     /// load.
     KubernetesLoad(arguments: kubernetes_load::Arguments) => run(kubernetes_load::run(&arguments, quick)),
-    /// Kills random nodes with SIGKILL during writes.
-    CrashLoop(arguments: crash_loop::Arguments) => run(crash_loop::run(&arguments, quick)),
     /// Stops the leader under load, with SIGKILL and then with SIGTERM, and checks that it is replaced in
-    /// time.
+    /// time. Then grows a cluster from one node to five and shrinks it, with a wiped disk and a replaced node.
     Failover(arguments: failover::Arguments) => run(failover::run(&arguments, quick)),
     /// Measures memory, disk space and crash recovery time with a million keys, and then with ten million.
     MillionKeys(arguments: many_keys::Arguments) => run(many_keys::run(&arguments, quick)),
     /// Checks that the space of overwritten and deleted values is reclaimed. Needs 10 GB of disk. Quick: a
     /// twentieth of the keys, with lower limits.
     DiskGrowth(arguments: disk_growth::Arguments) => run(disk_growth::run(&arguments, quick)),
-    /// Grows a cluster from one node to five and shrinks it under load, with a wiped disk and a replaced
-    /// node.
-    Membership(arguments: membership::Arguments) => run(membership::run(&arguments, quick)),
     /// Injects faults into nodes in separate network namespaces, and checks the client histories. Needs root.
     /// Quick: one minute of shorter faults.
     Nemesis(arguments: nemesis::Arguments) => run(nemesis::run(&arguments, quick)),

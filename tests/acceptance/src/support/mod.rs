@@ -6,4 +6,3 @@ pub(crate) mod fdatasync;
 pub(crate) mod manual;
 pub(crate) mod servers;
 pub(crate) mod shell_on_cluster;
-pub(crate) mod writers;

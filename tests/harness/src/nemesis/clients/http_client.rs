@@ -1,11 +1,11 @@
 //! A plain HTTP client, which may use any node.
 
 use super::{DEADLINE, OperationResult, txn};
-use crate::failure::{Context, Failure, Outcome};
+use crate::failure::{Context, Failure, Outcome, ensure};
 use crate::http::{Connection, Request, RequestError, Response};
 use crate::random::Random;
 use balsa_check::{Condition, Kind, Operation, Outcome as Known};
-use balsa_wire::header::IDEMPOTENCY_KEY;
+use balsa_wire::header::{IDEMPOTENCY_KEY, IDEMPOTENCY_REPLAYED};
 use balsa_wire::kv::{ClearAnswer, DeleteAnswer, Item, PutAnswer};
 use balsa_wire::problem::{Code, Outcome as Truth, Problem};
 use balsa_wire::txn::TxnAnswer;
@@ -16,6 +16,8 @@ const ATTEMPT: Duration = Duration::from_secs(2);
 const ONLY_ATTEMPT: Duration = Duration::from_secs(6);
 /// The shortest and longest pause between attempts, in milliseconds. The pause doubles after each attempt.
 const PAUSE_MS: (u64, u64) = (5, 200);
+/// The share of the writes with an idempotency key that are sent to two nodes, in thousandths.
+const COPIED_PER_MILLE: u64 = 200;
 
 pub(super) struct HttpClient {
     connections: Vec<Connection>,
@@ -70,13 +72,23 @@ impl HttpClient {
         condition: Option<&Condition>,
     ) -> Outcome<OperationResult> {
         let request = request(&kind, condition, self.random.chance(500))?;
-        Ok(self.settle(request, |response| read(response, &kind)).await?.told(kind))
+        let is_copied = self.sends_again && request.method != "GET" && self.random.chance(COPIED_PER_MILLE);
+        Ok(self.send(request, is_copied, |response| read(response, &kind)).await?.told(kind))
     }
 
     /// Retries a request until its outcome is known or the deadline has passed.
     pub(super) async fn settle<T>(
         &mut self,
+        request: OwnedRequest,
+        read: impl Fn(&Response) -> Outcome<Attempt<T>>,
+    ) -> Outcome<Attempt<T>> {
+        self.send(request, false, read).await
+    }
+
+    async fn send<T>(
+        &mut self,
         mut request: OwnedRequest,
+        is_copied: bool,
         read: impl Fn(&Response) -> Outcome<Attempt<T>>,
     ) -> Outcome<Attempt<T>> {
         if self.sends_again {
@@ -89,7 +101,12 @@ impl HttpClient {
         let mut pause_ms = PAUSE_MS.0;
         loop {
             let node = self.random.below(self.connections.len() as u64) as usize;
-            match attempt(&mut self.connections[node], &request, &read, timeout).await? {
+            let attempt = if is_copied {
+                self.attempt_twice(node, &request, &read).await?
+            } else {
+                interpret(exchange(&mut self.connections[node], &request, timeout).await, &read)?
+            };
+            match attempt {
                 Attempt::Completed(told) => return Ok(Attempt::Completed(told)),
                 Attempt::Unknown => in_doubt = true,
                 Attempt::NotApplied => {}
@@ -101,6 +118,42 @@ impl HttpClient {
             tokio::time::sleep(Duration::from_millis(pause_ms + self.random.below(pause_ms))).await;
             pause_ms = (2 * pause_ms).min(PAUSE_MS.1);
         }
+    }
+
+    /// Sends a write to `node` and to the next one, at once or in sequence. Two successful responses must be equal,
+    /// and a later one must be marked as a replay.
+    async fn attempt_twice<T>(
+        &mut self,
+        node: usize,
+        request: &OwnedRequest,
+        read: impl Fn(&Response) -> Outcome<Attempt<T>>,
+    ) -> Outcome<Attempt<T>> {
+        let is_concurrent = self.random.chance(500);
+        let nodes = [node, (node + 1) % self.connections.len()];
+        let [one, other] = self.connections.get_disjoint_mut(nodes).context("choose two nodes")?;
+        let (first, second) = (exchange(one, request, ATTEMPT), exchange(other, request, ATTEMPT));
+        let (first, second) =
+            if is_concurrent { tokio::join!(first, second) } else { (first.await, second.await) };
+
+        if let (Ok(first), Ok(second)) = (&first, &second)
+            && first.is_success()
+            && second.is_success()
+        {
+            let describe = || {
+                format!("{} {}: first {}, then {}", request.method, request.path, first.text(), second.text())
+            };
+            ensure(first.status == second.status && first.body == second.body, || {
+                format!("applied twice: {}", describe())
+            })?;
+            let is_marked = second.header(IDEMPOTENCY_REPLAYED) == Some("true");
+            ensure(is_concurrent || is_marked, || format!("a replay lacks its mark: {}", describe()))?;
+        }
+
+        Ok(match (interpret(first, &read)?, interpret(second, &read)?) {
+            (done @ Attempt::Completed(_), _) | (_, done @ Attempt::Completed(_)) => done,
+            (Attempt::NotApplied, Attempt::NotApplied) => Attempt::NotApplied,
+            _ => Attempt::Unknown,
+        })
     }
 }
 
@@ -136,16 +189,22 @@ fn request(kind: &Kind, condition: Option<&Condition>, shorthand: bool) -> Outco
     Ok(OwnedRequest { method, path, body, headers })
 }
 
-async fn attempt<T>(
+async fn exchange(
     connection: &mut Connection,
     request: &OwnedRequest,
-    read: impl Fn(&Response) -> Outcome<Attempt<T>>,
     timeout: Duration,
-) -> Outcome<Attempt<T>> {
+) -> Result<Response, RequestError> {
     let headers: Vec<(&str, &str)> =
         request.headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
     let ask = Request { method: request.method, path: &request.path, headers: &headers, body: &request.body };
-    match connection.send(ask, timeout).await {
+    connection.send(ask, timeout).await
+}
+
+fn interpret<T>(
+    result: Result<Response, RequestError>,
+    read: impl Fn(&Response) -> Outcome<Attempt<T>>,
+) -> Outcome<Attempt<T>> {
+    match result {
         Ok(response) => read(&response),
         Err(RequestError::NotSent(_)) => Ok(Attempt::NotApplied),
         Err(RequestError::ConnectionLost(_) | RequestError::TimedOut) => Ok(Attempt::Unknown),
@@ -213,7 +272,7 @@ pub async fn read_at(address: &str, client: u64, key: &str, began: Instant) -> O
     let request = request(&kind, None, false)?;
     let call_ns = began.elapsed().as_nanos() as u64;
     let read_it = |response: &Response| read(response, &kind);
-    let read = attempt(&mut Connection::new(address), &request, read_it, DEADLINE).await;
+    let read = interpret(exchange(&mut Connection::new(address), &request, DEADLINE).await, read_it);
     let Attempt::Completed(OperationResult { kind, key_revision, .. }) =
         read.context(format!("read {key} at {address}"))?
     else {
