@@ -4,7 +4,7 @@ suite!(build runs
     "cargo test --workspace --locked --no-run --quiet && tests/harness/build"
     { ci: "", gate: "" });
 // Only --show-output reveals that a passing test has skipped its checks.
-suite!(workspace needs "base" runs
+suite!(cargo_test needs "base" runs
     "cargo test --workspace --locked --no-fail-fast -- --quiet --show-output"
     { ci: "", gate: "" });
 suite!(testdata needs "testdata" runs
