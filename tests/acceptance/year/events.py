@@ -157,7 +157,7 @@ class Events:
         revision = self.world.ask("put config/setting-0 0")["revision"]
         self.settings["setting-0"] = 0
         wrong = {f"setting-{number}": "wrong" for number in self.random.sample(range(900), 400)}
-        self.import_keys("config/", wrong, "--prune")
+        self.import_keys("config/", wrong, "--prune --allow becomes-text,mass-delete")
         self.write_values("data/", self.random.sample(range(WORKING_KEYS), 10))
 
         self.world.run(f"balsa undo --prefix config/ --to {revision}")
