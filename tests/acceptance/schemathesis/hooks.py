@@ -84,6 +84,9 @@ def map_case(context, case):
             fit_rule(case.body)
         if path == "/v1/kv":
             fit_range(case.method, query)
+        for name in ("Balsa-Fences", "Balsa-Leased-Keys"):
+            if headers and name in headers:
+                headers[name] = str(headers[name]).replace("%", "%25")  # a generated escape may not be UTF-8
         if headers and "Balsa-Session" in headers:
             number, sequence, _ = str(headers["Balsa-Session"]).split(":")
             headers["Balsa-Session"] = f"{number}:{sequence}:1"
