@@ -102,7 +102,9 @@ fn main() -> ExitCode {
             if report.violation.is_some() {
                 println!("  replay: {}", replay(&args, report.seed));
                 if args.first {
-                    next.store(end, Ordering::Relaxed);
+                    // The seeds of the other threads can take minutes to finish.
+                    println!("simulate: FAIL: a violation with the seed {}", report.seed);
+                    std::process::exit(1);
                 }
             }
             let (few_operations, few_faults) =
