@@ -14,7 +14,7 @@ pub(super) fn findings(facts: &StatusFacts) -> Vec<Finding> {
 fn pinned_files(slot: u32, users: &str) -> Finding {
     let sentence = format!(
         "Slot {slot} is short of space, and cannot delete files that its store has replaced. They are in use by \
-         {users}. The node cancels a backup or a read that holds up space for 10 s."
+         {users}. The node cancels a backup or a read that holds up space for 5 s."
     );
     Finding { slots: vec![slot], ..FindingCode::WriterThrottled.note(sentence, Vec::new()) }
 }
