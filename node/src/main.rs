@@ -123,9 +123,6 @@ enum Command {
 
 fn main() -> ExitCode {
     balsa_sys::ignore_name_service_modules();
-    // Transparent huge pages increase memory use by about a fifth, and add latency: the kernel zeroes a whole
-    // huge page on its first use.
-    balsa_sys::disable_huge_pages();
     // Keep new files private: a data directory holds all values, the token digests and the cluster key.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
 

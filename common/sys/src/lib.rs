@@ -18,9 +18,7 @@ mod signals;
 
 pub use names::{ignore_name_service_modules, is_local_name, lookup_host};
 use os::times_blocked;
-pub use os::{
-    disable_huge_pages, lower_thread_priority, preallocate, reopen_direct, set_direct, terminate_with_parent,
-};
+pub use os::{lower_thread_priority, preallocate, reopen_direct, set_direct, terminate_with_parent};
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 pub use signals::{note_terminal_signals, send_signal, was_from_terminal};
 use std::cell::Cell;

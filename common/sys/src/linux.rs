@@ -31,11 +31,6 @@ pub fn lower_thread_priority() {
     }
 }
 
-/// Disables transparent huge pages for this process. Best effort.
-pub fn disable_huge_pages() {
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
-}
-
 /// Opens a second handle to `file` whose writes bypass the page cache. Returns `None` if that is not
 /// supported.
 pub fn reopen_direct(file: &File) -> Option<File> {

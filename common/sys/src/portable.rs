@@ -13,9 +13,6 @@ pub(crate) const OPEN_FILES_MAX: Option<u64> = Some(10_240);
 /// Does nothing: background threads keep the normal priority.
 pub fn lower_thread_priority() {}
 
-/// Does nothing: only Linux has transparent huge pages that a process can disable.
-pub fn disable_huge_pages() {}
-
 /// Returns `None`: all writes go through the page cache.
 pub fn reopen_direct(_file: &File) -> Option<File> {
     None

@@ -2,6 +2,7 @@
 //! immediately.
 
 mod access;
+mod allocator;
 mod authorization;
 mod backup;
 mod client;
