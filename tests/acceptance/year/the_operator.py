@@ -4,7 +4,7 @@ import json
 import re
 import time
 
-from world import DAYS, Failure
+from world import DAYS, DETECTION_SECONDS, Failure
 
 NOTICE_DAYS = 14
 # The time that followed advice has to end its finding.
@@ -39,6 +39,8 @@ class Operator:
         self.findings = {}
         self.rounds = 0
         self.tasks = {}
+        # When status last said that a scheduled backup holds up space, by the member's slot.
+        self.backup_holds = {}
         # While members run a release that announces nothing, no day passes.
         self.is_calendar_held = False
         self.may_enlarge = True
@@ -75,6 +77,15 @@ class Operator:
 
         self.status = self.world.wait("status", read)
         self.findings = {subject_of(it): it for it in self.status["findings"] if not is_artifact(it) and not is_about_history(it)}
+        for finding in self.status["findings"]:
+            if "in use by a scheduled backup" in finding["sentence"]:
+                self.backup_holds[finding["slots"][0]] = time.monotonic()
+
+    def follows_from_a_backup(self, finding):
+        """Writes need space only on a quorum, so a burst can fill the disk of the member whose backup holds up space, until it cancels that."""
+        slots = {slot for slot, seen in list(self.backup_holds.items()) if time.monotonic() < seen + DETECTION_SECONDS}
+        is_full = "has a full disk" in finding["sentence"] and len(finding["slots"]) == 1
+        return slots and (is_full or "the backup was cancelled" in finding["sentence"]) and slots.issuperset(finding["slots"])
 
     def wait_for_round(self):
         """Waits for a reading that began after this call."""
@@ -91,17 +102,20 @@ class Operator:
         self.world.wait(lambda: f"a healthy cluster: {self.status}", is_healthy, 180)
 
     def handle(self, subject, finding):
-        code, sentence = finding["code"], finding["sentence"]
-        self.world.note(f"status: {sentence}")
+        self.world.note(f"status: {finding['sentence']}")
+        if not self.follows_from_a_backup(finding):
+            self.follow_advice(finding)
+        self.wait_for_round()
+        self.world.wait(lambda: f"the advice to help: {self.findings.get(subject)}", lambda: subject not in self.findings, HELP_SECONDS)
+
+    def follow_advice(self, finding):
+        code = finding["code"]
         if not code.endswith("Ends") and not self.world.has_cause(code):
             raise Failure(f"a finding has no cause: {finding}")
         if code not in self.actions and code not in WITHOUT_ACTION:
             raise Failure(f"the operator cannot follow this finding: {finding}")
-
         if code in self.actions:
             self.actions[code](finding)
-        self.wait_for_round()
-        self.world.wait(lambda: f"the advice to help: {self.findings.get(subject)}", lambda: subject not in self.findings, HELP_SECONDS)
 
     def wait_for_alert(self, kind):
         """Waits until the metric behind the alert agrees with status."""
