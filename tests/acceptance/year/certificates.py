@@ -1,7 +1,6 @@
 """The company's own PKI: a server certificate under an intermediate CA, and a client certificate under a CA."""
 
 LEAF_DAYS = 130
-BACKDATED_DAYS = 5
 # Both CAs expire during the year.
 CA_DAYS = {"intermediate": 200, "clients": 290}
 NEW_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
@@ -27,10 +26,9 @@ class Certificates:
         extensions = "-addext basicConstraints=critical,CA:FALSE -addext subjectAltName=DNS:localhost"
         options = (f"-CA {issuer}.crt -CAkey {issuer}.key " if issuer else "") + ("" if is_ca else extensions)
 
-        # Every certificate is valid from before the year, because a statically linked release sees the real date.
-        validity = f"-days {BACKDATED_DAYS + self.world.day + days}"
-        request = f"openssl req -x509 {NEW_KEY} -subj /CN={name} {validity} -keyout {path}.key -out {path}.crt {options}"
-        self.world.run(request, FAKETIME=f"-{BACKDATED_DAYS}d")
+        # Each process sees a new day up to a second late, so a certificate is backdated.
+        request = f"openssl req -x509 {NEW_KEY} -subj /CN={name} -days {days + 5} -keyout {path}.key -out {path}.crt {options}"
+        self.world.run(request, FAKETIME=f"{self.world.day - 5:+}d")
         self.ends[name] = self.world.day + days
         return path
 
