@@ -47,11 +47,27 @@ pub(super) fn check(mut matches: &ArgMatches) -> Result<(), String> {
         (command, matches) = inner;
     }
 
+    if let Some(advice) = advice_on_empty_prefix(command)
+        && texts(matches, "prefix").contains(&"")
+    {
+        return Err(format!("the prefix is empty; {advice}"));
+    }
+
     let mut found = prefix_hazards(command, matches);
     found.extend(key_hazards(command, matches));
     let allowed =
         Vec::from_iter(matches.try_get_many::<Hazard>("hazards").into_iter().flatten().flatten().copied());
     Hazard::reject(found, &allowed, allow_flag(!rules(matches).is_empty()))
+}
+
+/// Returns what to do instead, if no flag lets a command take an empty prefix.
+fn advice_on_empty_prefix(command: &str) -> Option<&'static str> {
+    match command {
+        "delete-prefix" => Some("to delete every key, use `balsa clear`"),
+        // `put` and `delete` are the subcommands of `balsa prefix`.
+        "compact" | "put" | "delete" => Some("name that of a prefix rule, such as shop/"),
+        _ => None,
+    }
 }
 
 /// Returns the flag's name. `role put` needs `--allow` for its rules.
@@ -185,6 +201,17 @@ mod tests {
             assert_eq!(checked(&format!("{arguments} {flag}")), Ok(()), "{error}");
         }
         assert!(checked("exec a/ b -- true").is_err());
+    }
+
+    #[test]
+    fn no_flag_is_advised_where_a_prefix_cannot_be_empty() {
+        for arguments in
+            ["delete-prefix ", "compact 1 --prefix=", "prefix put  --max-keys 1", "prefix delete "]
+        {
+            let error = checked(arguments).unwrap_err();
+            assert!(error.contains("is empty") && !error.contains("--allow"), "{error}");
+            assert_eq!(checked(&format!("{arguments} --allow empty-prefix")), Err(error));
+        }
     }
 
     #[test]

@@ -94,9 +94,6 @@ pub(super) async fn delete_prefix(
     args: DeletePrefixArgs,
 ) -> Result<(), CliError> {
     let DeletePrefixArgs { prefix, start, end, dry_run } = args;
-    if prefix.is_empty() {
-        return Err(CliError::Usage("the prefix is empty; to delete every key, use `balsa clear`".into()));
-    }
     let start = start.unwrap_or_else(|| prefix.clone());
     let (keys, deletion) = match &end {
         Some(end) => {
