@@ -44,7 +44,9 @@ def check_skeleton(context, skeleton):
     for step in re.findall(r"(?m)^RUN (.*)", first_stage):
         subprocess.run(step.replace("/skeleton", str(skeleton)), shell=True, cwd=context, check=True)
 
-    subprocess.run(["cargo", "tree", "--locked", "--workspace", "--depth=0"], cwd=skeleton, stdout=subprocess.DEVNULL, check=True)
+    # The first command checks the lock file, and the second every manifest's targets, which only a build resolves.
+    for command in "cargo tree --locked --workspace --depth=0", "cargo check --quiet --locked --package balsa-sys --target-dir target":
+        subprocess.run(command.split(), cwd=skeleton, stdout=subprocess.DEVNULL, check=True)
     for name, kind in (("lib.rs", "lib"), ("main.rs", "bin")):
         texts = {file.read_bytes() for file in skeleton.rglob(name)}
         assert texts, f"the skeleton has no {name}"
