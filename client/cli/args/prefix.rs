@@ -60,7 +60,7 @@ pub(super) fn check(mut matches: &ArgMatches) -> Result<(), String> {
     Hazard::reject(found, &allowed, allow_flag(!rules(matches).is_empty()))
 }
 
-/// Returns what to do instead, if no flag lets a command take an empty prefix.
+/// Returns the error hint for a command that always rejects an empty prefix.
 fn advice_on_empty_prefix(command: &str) -> Option<&'static str> {
     match command {
         "delete-prefix" => Some("to delete every key, use `balsa clear`"),
