@@ -149,7 +149,9 @@ impl<T: Tickets> Engine<T> {
 
         let needed = command::level_of(write.command());
         let mut held_by = self.held_by(|reported| reported.is_some_and(|level| level < needed));
-        if held_by.is_empty() && !command::is_level_request(write.command()) {
+        if !held_by.is_empty() {
+            held_by += "; upgrade such a member, or remove its setting feature_level";
+        } else if !command::is_level_request(write.command()) {
             held_by = format!("an administrator must run `balsa feature-level {needed}`");
         }
         if !held_by.is_empty() {

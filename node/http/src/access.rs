@@ -81,6 +81,9 @@ pub(crate) async fn put_role(
         "{\"allow\": [{\"prefix\": PREFIX, \"can\": [\"read\", \"write\", \"lock\"]}], \"members\": [NAME]}";
     let request: wire::PutRole = body::parse(&write.body, expected)?;
     let role = roles::read(&name, request).map_err(HttpError::Field)?;
+    for member in &role.members {
+        context.service.check_member(member).map_err(HttpError::Field)?;
+    }
 
     let _only_change = begin_role_change(&context).await?;
     let before = state_before_change(&context).await?;

@@ -152,7 +152,7 @@ single_series! {
     etcd_puts: IntCounter = counter "balsa_etcd_puts_total" "Puts that this node has served through the etcd API, including those inside transactions.";
     etcd_deletes: IntCounter = counter "balsa_etcd_deletes_total" "Range deletions that this node has served through the etcd API, including those inside transactions.";
     etcd_txns: IntCounter = counter "balsa_etcd_txns_total" "Transactions that this node has served through the etcd API, including those inside transactions.";
-    keys: IntGauge = gauge "balsa_keys" "Keys in the store.";
+    keys: IntGauge = gauge "balsa_keys" "Keys in the store, approximately.";
     leased_keys: IntGauge = gauge "balsa_leased_keys" "Keys that are attached to a lease.";
     lock_places: IntGauge = gauge "balsa_lock_places" "Entries in lock queues, counting both holders and waiters.";
     compacted_revision: IntGauge = gauge "balsa_compacted_revision" "The oldest revision that can be read; 0 if nothing was compacted.";

@@ -35,6 +35,8 @@ enum SyncError {
     Api(#[from] ApiError),
     #[error("the StatefulSet's annotation balsa.kv/roles is invalid: {0}")]
     Invalid(String),
+    #[error("the role `{0}` lacks a declared member: {1}")]
+    PublicMember(String, String),
     #[error("cannot write the role `{0}`: {1}")]
     Write(String, String),
     #[error("the StatefulSet's annotation balsa.kv/prefixes is invalid: {0}")]
@@ -127,7 +129,7 @@ impl Keeper {
 
         let names: BTreeSet<String> = declared.0.keys().cloned().collect();
         // One failure must not delay the revocation in another role.
-        let mut result = Ok(());
+        let mut result = self.omit_public_members(&mut declared);
         if let Some(cluster) = self.handle.status().cluster
             && view.position().level() >= DECLARED_ROLES_LEVEL
         {
@@ -150,6 +152,19 @@ impl Keeper {
             declared.0.iter().filter(|(name, role)| !is_as_declared(view.access(), name, role))
         {
             result = result.and(self.write(view, name, Some(role)).await);
+        }
+        result
+    }
+
+    /// Removes the members that would admit anyone, and reports one of them. The rest of their roles still applies.
+    fn omit_public_members(&self, declared: &mut Roles) -> Result<(), SyncError> {
+        let mut result = Ok(());
+        for (name, role) in &mut declared.0 {
+            role.members.retain(|member| {
+                let Err(why) = self.service.check_member(member) else { return true };
+                result = Err(SyncError::PublicMember(name.clone(), why));
+                false
+            });
         }
         result
     }

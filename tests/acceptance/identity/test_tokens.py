@@ -168,6 +168,34 @@ class Tokens(Test):
             with self.subTest(claims["sub"]):
                 self.assert_writes(key.sign(claims | {"aud": "balsa"}), ["shop"] * is_allowed, ["shop"] * (not is_allowed))
 
+    def test_no_pattern_admits_all_users_of_a_public_provider(self):
+        key = Key("rsa", alg="RS256")
+        urls = {
+            "ci": "https://token.actions.githubusercontent.com",
+            "gitlab": "https://gitlab.com/",
+            "google": "https://accounts.google.com",
+            "own": "https://gitlab.example.com",
+        }
+        issuers = {name: {"url": url, "audience": "balsa", "keys": json.dumps({"keys": [key.jwk]})} for name, url in urls.items()}
+        declared = {"shop": {"allow": [{"prefix": "shop/", "can": ["write"]}], "members": ["ci:*", "ci:repo:acme/*"]}}
+        cluster = self.cluster = Cluster(self, issuers, flags=["--roles", json.dumps(declared)])
+
+        def token_of(owner):
+            return key.sign({"iss": urls["ci"], "aud": "balsa", "sub": f"repo:{owner}/shop:pull_request"})
+
+        wait_for("the declared role", lambda: cluster.put("shop/k", token_of("acme")).ok)
+        self.assert_writes(token_of("acme-2"), [], ["shop"])
+        wait_for("the reason in the log", lambda: "`ci:*`, which would admit anyone" in cluster.log())
+
+        wide = ["ci:*", "ci:re*", "ci:repo:*", "ci:repo:acme*", "gitlab:project_path:*", "google:*", "google:alice@*"]
+        for member in wide:
+            response = cluster.http("PUT", "/v1/roles/team", cluster.admin, json={"members": ["bob", member]})
+            self.assertEqual(response.status_code, 400, member)
+            self.assertIn(f"`{member}`, which would admit anyone", response.text)
+        self.assertEqual(cluster.http("GET", "/v1/roles/team", cluster.admin).status_code, 404)
+
+        self.allow("team", "ci:repo:acme@1/*", "ci:acme/*", "ci:repository_owner:acme:*", "gitlab:project_path:acme/*", "own:*")
+
     def test_rotation_outage_and_restart(self):
         issuer, cluster = self.start(size=3)
         self.allow("shop", "sso:alice")

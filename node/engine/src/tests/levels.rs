@@ -222,7 +222,8 @@ fn member_that_blocks_the_level_is_named_until_it_is_upgraded() {
     requests(&mut node);
     let (needed, reached, held_by) = rejection(&node);
     assert_eq!((needed, reached), (2, 1));
-    assert!(held_by.ends_with("in slot 2 supports only level 1") && !held_by.contains("slot 1"), "{held_by}");
+    assert!(held_by.contains("in slot 2 supports only level 1;") && !held_by.contains("slot 1"), "{held_by}");
+    assert!(held_by.ends_with("remove its setting feature_level"), "{held_by}");
     node.give(Event::Disconnected(OTHER));
     node.give(Event::Connected(OTHER));
     introduces(&mut node, 3, 2);
@@ -312,7 +313,7 @@ fn configured_feature_level_blocks_the_raise() {
     node.pass(300, &[]);
     requests(&mut node);
     assert_eq!(level(&node), 1);
-    assert!(rejection(&node).2.ends_with("in slot 0 supports only level 1"));
+    assert!(rejection(&node).2.contains("in slot 0 supports only level 1;"));
     node.give(Event::Connected(OTHER));
     let told = node.sent.iter().any(
         |(_, message)| matches!(message, PeerMessage::Introduce { build, .. } if build.feature_level == 1),

@@ -11,5 +11,6 @@ pub(crate) mod login;
 pub(crate) mod login_token;
 pub(crate) mod origin;
 pub(crate) mod passwords;
+pub(crate) mod public_issuers;
 pub(crate) mod service_accounts;
 pub(crate) mod signing_keys;
