@@ -13,11 +13,13 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
     let release = Release::existing(namespace);
     let helm =
         async |arguments: &str| paste(namespace, &format!("helm -n {} {arguments}", namespace.name())).await;
-    let image = format!("--set image.repository={},image.pullPolicy=Never", namespace.lab().image());
+    let image = namespace.lab().image();
+    let values =
+        format!("--set image.repository={image},image.pullPolicy=Never,security.allowAnonymous=true");
 
     // Revisions 1 and 2: a first installation whose Pods crash, and its correction.
     ensure_rejected(Release::install(namespace, &[INVALID]).await.map(drop), "fast")?;
-    helm(&format!("upgrade {NAME} charts/balsa --reset-values {image}")).await?;
+    helm(&format!("upgrade {NAME} charts/balsa --reset-values {values}")).await?;
     release.wait_until_healthy(MEMBERS, ROLLOUT_LIMIT).await?;
 
     // Revision 3 is rejected, and revision 4 breaks a Pod.
@@ -40,7 +42,7 @@ pub(super) async fn run(namespace: &Namespace) -> Outcome<String> {
     // A misspelled setting fails every attempt at an installation, but blocks no change once a release has
     // it.
     helm(&format!("uninstall {NAME} --wait --cascade foreground")).await?;
-    let install = format!("upgrade --install {NAME} charts/balsa {image} --set {MISSPELLED}");
+    let install = format!("upgrade --install {NAME} charts/balsa {values} --set {MISSPELLED}");
     for _ in 0..3 {
         ensure_rejected(helm(&install).await.map(drop), "--election-timout-ms")?;
     }
