@@ -16,8 +16,8 @@ suite_auth() {
   etcd_tests e2e '^Test(CtlV3|CurlV3).*Auth' -bin-dir "$work/auth"
 }
 
-# Writes wrappers for tests that expect a cluster to be open until `auth enable`. Their nodes have a cluster key and allow
-# anonymous access, which their etcdctl closes before it enables authentication.
+# Writes wrappers for tests that expect a cluster to be open until `auth enable`. Their nodes have a cluster key, and start
+# with anonymous access.
 with_cluster_key() {
   local key=$work/auth/cluster.key etcdctl=$work/bin/etcdctl
   rm -rf auth
@@ -25,12 +25,8 @@ with_cluster_key() {
   if [ -n "${REAL_ETCD:-}" ]; then ln -s "$ETCD" "$etcdctl" auth && return; fi
   (umask 077 && "$BALSA_NODE" new-key >"$key")
   printf '#!/usr/bin/env bash\nBALSA_CLUSTER_KEY=%q exec %q "$@"\n' "$key" "$ETCD" >auth/etcd
-  cat >auth/etcdctl <<END
-#!/usr/bin/env bash
-[[ "\$*" == *"auth enable" ]] || exec '$etcdctl' "\$@"
-set -- "\${@:1:\$#-2}" --user 'root:$("$BALSA_NODE" admin-token --cluster-key "$key")'
-'$etcdctl' "\$@" role delete anonymous >/dev/null && exec '$etcdctl' "\$@" auth enable
-END
+  printf '#!/usr/bin/env bash\nETCDCTL=%q ADMIN_TOKEN=%q exec %q "$@"\n' \
+    "$etcdctl" "$("$BALSA_NODE" admin-token --cluster-key "$key")" "$here/etcdctl" >auth/etcdctl
   chmod +x auth/etcd*
 }
 
