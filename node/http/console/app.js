@@ -1,24 +1,34 @@
 /** The console's shell: the header, the current view, the footer and the keyboard shortcuts. */
 import { html, render, useEffect, useLayoutEffect } from './preact.js';
-import { Access } from './access.js';
 import { Account, askForToken } from './account.js';
 import { Notices } from './actions.js';
-import { Changes } from './changes.js';
 import { Cluster } from './cluster.js';
 import { Dialog, ask } from './dialog.js';
 import { plain, prose, visible } from './format.js';
-import { Keys } from './keys.js';
-import { Limits } from './limits.js';
-import { Load } from './load.js';
 import { Problems, useLoader } from './loader.js';
-import { Locks } from './locks.js';
 import { preferences, toggleTheme, toggleValues } from './preferences.js';
 import { NO_SELECTION, claimHistoryEntry, go, place } from './route.js';
 import { hasSuspendedDrafts, identify, redraw, session, signIn, useRedraw } from './session.js';
 import { copy, curl } from './widgets.js';
 
-/** The views by their route. @type {Map<string, { name: string, View: (props: any) => any }>} */
-const VIEWS = new Map(Object.entries({ Cluster, Keys, Changes, Locks, Load, Limits, Access }).map(([name, View]) => [name.toLowerCase(), { name, View }]));
+/** The views' names by their route. */
+const VIEW_NAMES = new Map(['Cluster', 'Keys', 'Changes', 'Locks', 'Load', 'Limits', 'Access'].map(name => [name.toLowerCase(), name]));
+
+/** The views that have been loaded, by their name. @type {Record<string, (props: any) => any>} */
+const views = { Cluster };
+/** The stand-in for the other views. */
+let Placeholder = () => html`<p class="soft spaced">Loading…</p>`;
+
+/** Loads the other views. Their many files would otherwise delay the first picture. */
+async function loadViews() {
+  try {
+    Object.assign(views, await import('./views.js'));
+  } catch {
+    // A browser never repeats a failed import.
+    Placeholder = () => html`<p class="spaced" role="alert">The node did not send this view. Reload the page.</p>`;
+  }
+  redraw();
+}
 
 function App() {
   useRedraw();
@@ -40,8 +50,9 @@ function SignIn() {
 function Console() {
   if (session.user !== null) claimHistoryEntry(session.user);
   const at = place();
-  const route = VIEWS.has(at.view) ? at.view : 'cluster';
-  const { name: viewName, View } = /** @type {{ name: string, View: any }} */ (VIEWS.get(route));
+  const route = VIEW_NAMES.has(at.view) ? at.view : 'cluster';
+  const viewName = /** @type {string} */ (VIEW_NAMES.get(route));
+  const View = views[viewName] ?? Placeholder;
 
   // An administrator may change the user's permissions at any time.
   useLoader(async reader => {
@@ -58,6 +69,9 @@ function Console() {
   useEffect(() => {
     document.title = `${viewName}${clusterName ? `, ${clusterName}` : ''} (Balsa)`;
   }, [viewName, clusterName]);
+  useEffect(() => {
+    if (!views[viewName]) loadViews();
+  }, [viewName]);
 
   // A view chooses its requests by the user's rights, so it starts again when they change, or when the cluster does.
   const viewKey = [route, rights, session.cluster].join();
@@ -66,14 +80,14 @@ function Console() {
     <div class="pinned"><header class="top"><div>
       <${Brand} />
       ${clusterName && html`<span class="tag" title="The name of this cluster">${visible(clusterName)}</span>`}
-      <nav class="nav" aria-label="Views">${[...VIEWS].map(([id, { name }]) => html`<a href=${`#/${id}`} aria-current=${id === route ? 'page' : undefined}>${name}</a>`)}</nav>
+      <nav class="nav" aria-label="Views">${[...VIEW_NAMES].map(([id, name]) => html`<a href=${`#/${id}`} aria-current=${id === route ? 'page' : undefined}>${name}</a>`)}</nav>
       <div class="find"><input class="field" type="search" value=${isKnown ? at.search : ''} placeholder="Find keys…" aria-label="Find keys by a part of their name"
         onInput=${(/** @type {any} */ event) => search(event.target.value)} /><kbd aria-hidden="true">/</kbd></div>
       <${Account} />
       <button class="button quiet" onClick=${() => { toggleValues(); redraw(); }}>${preferences.hidesValues ? 'Show' : 'Hide'} values</button>
       <button class="button quiet" aria-label="Toggle dark mode" title="Toggle dark mode" onClick=${toggleTheme}>◐</button>
     </div></header><div class="alerts"><${Problems} /></div></div>
-    <main tabindex="-1">${isKnown && html`<${View} key=${viewKey} place=${at} />`}</main>
+    <main tabindex="-1">${isKnown && html`<${View} key=${viewKey} place=${at} onShown=${loadViews} />`}</main>
     <${Notices} />
     <footer class="foot"><div><span>Last request</span><code>${plain(curl(preferences.hidesValues && request.body ? { ...request, body: '…' } : request))}</code>
       <button class="button quiet" onClick=${() => copy(curl(request))}>Copy</button><button class="button quiet push" onClick=${showShortcuts}>Keyboard</button></div></footer>

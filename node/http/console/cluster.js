@@ -1,5 +1,5 @@
 /** The Cluster view: health, replication progress, findings and charts. The node computes the verdict; this module only renders it. */
-import { html } from './preact.js';
+import { html, useEffect } from './preact.js';
 import { namePath } from './api.js';
 import { Charts, readSamples } from './charts.js';
 import { clock, count, prose, quoted, size, span, visible } from './format.js';
@@ -68,13 +68,17 @@ function FirstSteps() {
     <${Command} run=${curl(request)} /><${Command} run=${`balsa put ${quoted(key)} world`} /></section>`;
 }
 
-export function Cluster() {
+/** @param {{ onShown: () => void }} props `onShown` is called after the first picture with data. */
+export function Cluster({ onShown }) {
   const { data, isOld, readAt } = useLoader(async (reader, /** @type {{ cluster: Seen, samples: import('./charts.js').Samples } | undefined} */ previous) => {
     /** @type {Seen} */
     const cluster = await reader.json('v1/cluster');
     // A port-forward may come back with another node.
     return { cluster, samples: await readSamples(reader, previous?.cluster.slot === cluster.slot ? previous.samples : undefined) };
   }, { intervalMs: 1_000 });
+  useEffect(() => {
+    if (data) onShown();
+  }, [!data]);
   if (!data) return html`<h1 class=${isOld ? '' : 'vh'}>${isOld ? 'The cluster status is unavailable.' : 'Cluster'}</h1>`;
 
   const { cluster, samples } = data, { verdict } = cluster, storeBytes = cluster.diagnostics?.store_bytes;

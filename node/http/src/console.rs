@@ -43,7 +43,7 @@ const FILES: &[File] = files! {
         "cluster.js" "dialog.js" "diff.js" "difference.js" "editor.js" "format.js" "forms.js" "history.js"
         "hunks.js" "js-yaml.js" "json.js" "key.js" "keys.js" "levels.js" "limits.js" "load.js" "loader.js"
         "locks.js" "preact.js" "preferences.js" "rights.js" "route.js" "search.js" "session.js" "store.js"
-        "syntax.js" "table.js" "tree.js" "widgets.js" "writes.js";
+        "syntax.js" "table.js" "tree.js" "views.js" "widgets.js" "writes.js";
 };
 
 /// The `ETag` that all console files share. It changes when any of the files does.
@@ -140,10 +140,15 @@ mod tests {
 
     /// Without that, a browser finds the modules one round trip after another.
     #[test]
-    fn the_index_names_every_module() {
+    fn the_index_or_the_list_of_views_names_every_module() {
         let index = include_str!("../console/index.html");
-        for file in FILES.iter().filter(|file| file.name.ends_with(".js") && file.name != YAML_PARSER) {
-            assert!(index.contains(&format!("\"{}\"", file.name)), "{}", file.name);
+        let views = include_str!("../console/views.js");
+        let modules = FILES.iter().map(|file| file.name).filter(|name| name.ends_with(".js"));
+        for name in modules.filter(|name| ![YAML_PARSER, "views.js"].contains(name)) {
+            assert!(
+                index.contains(&format!("\"{name}\"")) || views.contains(&format!("'./{name}'")),
+                "{name}"
+            );
         }
     }
 }

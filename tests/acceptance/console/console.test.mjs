@@ -36,6 +36,22 @@ test('the first render is fast', async () => {
   await close(page);
 });
 
+test('the first view does not wait for the others, and says if they cannot be loaded', async () => {
+  const page = await open('about:blank'), { promise: held, resolve: hold } = Promise.withResolvers();
+  await page.route('**/editor.js', hold);
+  await page.goto(cluster.url(0));
+  await page.waitForSelector('.raft');
+  await page.click('nav a:text-is("Keys")');
+  await page.waitForSelector('main :text("Loading…")');
+
+  await (await held).abort();
+  await page.waitForSelector('main [role=alert]:text("Reload the page")');
+  await page.unrouteAll();
+  await page.reload();
+  await page.waitForSelector('main .tree');
+  await close(page);
+});
+
 test('user data is never rendered as HTML', async () => {
   const held = await fetch(cluster.url(0, 'v1/locks/hostile'), { method: 'POST', headers: { 'Balsa-Owner': encodeURIComponent(HOSTILE) } });
   assert.equal(held.status, 200);
