@@ -13,21 +13,27 @@ suite_e2e() {
 suite_auth() {
   with_cluster_key
   etcd_tests common 'Auth|User|Role' -bin-dir "$work/auth"
-  etcd_tests e2e '^Test(CtlV3|CurlV3).*Auth' -bin-dir "$work/auth"
+  PATH=$work/auth:$PATH etcd_tests e2e '^Test(CtlV3|CurlV3).*Auth' -bin-dir "$work/auth"
 }
 
 # Writes wrappers for tests that expect a cluster to be open until `auth enable`. Their nodes have a cluster key, and start
 # with anonymous access.
 with_cluster_key() {
-  local key=$work/auth/cluster.key etcdctl=$work/bin/etcdctl
+  local key=$work/auth/cluster.key etcdctl=$work/bin/etcdctl token
   rm -rf auth
   mkdir auth
   if [ -n "${REAL_ETCD:-}" ]; then ln -s "$ETCD" "$etcdctl" auth && return; fi
   (umask 077 && "$BALSA_NODE" new-key >"$key")
   printf '#!/usr/bin/env bash\nBALSA_CLUSTER_KEY=%q exec %q "$@"\n' "$key" "$ETCD" >auth/etcd
-  printf '#!/usr/bin/env bash\nETCDCTL=%q ADMIN_TOKEN=%q exec %q "$@"\n' \
-    "$etcdctl" "$("$BALSA_NODE" admin-token --cluster-key "$key")" "$here/etcdctl" >auth/etcdctl
-  chmod +x auth/etcd*
+  token=$("$BALSA_NODE" admin-token --cluster-key "$key")
+  printf '#!/usr/bin/env bash\nETCDCTL=%q ADMIN_TOKEN=%q exec %q "$@"\n' "$etcdctl" "$token" "$here/etcdctl" >auth/etcdctl
+  # The tests of the JSON gateway create users and roles too, and never enable authentication.
+  cat >auth/curl <<END
+#!/usr/bin/env bash
+[[ "\$*" != */v3/auth/* ]] || set -- -H 'Authorization: $token' "\$@"
+exec '$(command -v curl)' "\$@"
+END
+  chmod +x auth/etcd* auth/curl
 }
 
 suite_kubernetes-etcd3() { kubernetes_tests etcd3; }

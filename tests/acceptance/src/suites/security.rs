@@ -7,7 +7,7 @@ use balsa_client::bench::median;
 use balsa_harness::cluster::{Cluster, Disks, WAIT_TIMEOUT, eventually};
 use balsa_harness::disk;
 use balsa_harness::failure::{Context, Failure, Outcome, ensure};
-use balsa_harness::http::{Connection, Request, send};
+use balsa_harness::http::{Connection, Request, send, set_admin_token};
 use balsa_harness::keys::{KeyFiles, Load, authorize_load};
 use balsa_harness::nemesis::network::Network;
 use balsa_peer::PeerConfig;
@@ -120,6 +120,12 @@ async fn new_keys() -> Outcome<String> {
         cluster.restart_gracefully(node).await?;
     }
     wait_for_security(&cluster, "peers", json!("tls")).await?;
+
+    // Only an administrator can create credentials, and an admin token would not outlast the rotation.
+    for node in 0..3 {
+        set_admin_token(cluster.address(node), files.admin_token()?);
+    }
+    cluster.use_own_token().await?;
     let token = authorize_load(&cluster, "load").await?;
     let encrypted = Load::start(&cluster, Some((&token, &files.ca())))?;
     wait_for_loads(&cluster, 2).await?;
@@ -315,9 +321,7 @@ async fn clocks() -> Outcome<String> {
 }
 
 /// Sends puts sequentially until the deadline, and returns their latencies.
-async fn good_clients(cluster: &Cluster, until: Instant) -> Outcome<Vec<Duration>> {
-    let leader = cluster.wait_for_leader(&cluster.running()).await?;
-    let mut connection = Connection::new(cluster.address(leader));
+async fn good_clients(mut connection: Connection, until: Instant) -> Outcome<Vec<Duration>> {
     let mut times = Vec::new();
     while Instant::now() < until {
         let started = Instant::now();
@@ -478,7 +482,8 @@ async fn slowed_by_flood(
     span: Duration,
 ) -> Outcome<f64> {
     let impostor = impostor(files)?;
-    let calm = percentile_99(good_clients(cluster, Instant::now() + span / 2).await?);
+    let connection = || Connection::new(cluster.address(leader));
+    let calm = percentile_99(good_clients(connection(), Instant::now() + span / 2).await?);
     let mut addresses = Vec::new();
     for node in 0..3 {
         addresses.extend([cluster.address(node).to_owned(), cluster.argument(node, "--peer-listen")?]);
@@ -486,7 +491,11 @@ async fn slowed_by_flood(
     let until = Instant::now() + span;
     let bad =
         tokio::spawn(flood(addresses.iter().flat_map(|address| address.parse()).collect(), impostor, until));
-    let ((), busy) = tokio::try_join!(crowd(cluster, leader, files, hello), good_clients(cluster, until))?;
+
+    // Write in a separate task, so that opening the crowd's connections cannot delay the puts.
+    let good = tokio::spawn(good_clients(connection(), until));
+    crowd(cluster, leader, files, hello).await?;
+    let busy = good.await.context("put")??;
     let (busy, tried) = (percentile_99(busy), bad.await.context("send bad handshakes")??);
     println!(
         "{tried} bad handshakes in {span:?} and {CROWD} at once: p99 of puts {busy:.1?} instead of {calm:.1?}"
