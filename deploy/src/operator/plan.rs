@@ -12,6 +12,7 @@ use crate::observed::{Observed, Set};
 use crate::status::{SHARED_SERVICES_ADVICE, shared_services};
 use crate::upgrade::{Restart, next_restart};
 use crate::{Failure, Outcome, scale};
+use balsa_wire::access::Anonymous;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use kube::api::DynamicObject;
 use kube::{Resource, ResourceExt};
@@ -116,8 +117,11 @@ impl ReconcilePlan {
 
         if is_harmless(snapshot, &candidate) {
             self.delete_check(snapshot);
-        } else if !self.check(snapshot, &candidate.template) {
-            return Ok(());
+        } else {
+            reject_undecided_access(snapshot, &candidate)?;
+            if !self.check(snapshot, &candidate.template) {
+                return Ok(());
+            }
         }
 
         let is_bootstrapped = snapshot.observed.mark.is_some();
@@ -385,6 +389,24 @@ fn is_harmless(snapshot: &Snapshot, candidate: &Accepted) -> bool {
     // An existing cluster must come back as it was, even with a misspelled setting.
     let has_new_settings = !candidate.spec.config.is_empty() && observed.mark.is_none();
     observed.set.is_none() && (!has_new_settings || candidate.spec.replica_count == 0)
+}
+
+/// Fails if the cluster has no authentication, and `candidate` neither enables it nor allows anonymous clients. A
+/// restarted member would exit, which the settings check cannot tell without the cluster's data.
+fn reject_undecided_access(snapshot: &Snapshot, candidate: &Accepted) -> Outcome<()> {
+    let is_open =
+        snapshot.observed.leader().is_some_and(|view| view.security.anonymous == Anonymous::Everything);
+    let security = &candidate.spec.security;
+    let is_decided = security.allow_anonymous || security.closed || security.roles.contains_key("anonymous");
+    if !is_open || is_decided {
+        return Ok(());
+    }
+
+    Err(Failure(
+        "Authentication is disabled in this cluster, and that needs a decision. To require credentials, give clients \
+         theirs, and set security.closed. To let every client read and write all keys, set security.allowAnonymous"
+            .to_owned(),
+    ))
 }
 
 /// Returns the advice after a rollback, with a new value for the retry annotation.

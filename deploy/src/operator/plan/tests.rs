@@ -36,7 +36,15 @@ fn running(members: &str, leader: Option<u32>) -> Snapshot {
     snapshot.observed = installation(size, members, leader);
     set(&mut snapshot).volume_size = Some("8Gi".into());
     snapshot.observed.pods.iter_mut().for_each(|pod| pod.uid = pod.ordinal.to_string());
+    set_anonymous(&mut snapshot, Anonymous::Nothing);
     snapshot
+}
+
+/// Sets the permissions that the members report for anonymous clients.
+fn set_anonymous(snapshot: &mut Snapshot, anonymous: Anonymous) {
+    for view in snapshot.observed.pods.iter_mut().filter_map(|pod| pod.view.as_mut()) {
+        view.security.anonymous = anonymous;
+    }
 }
 
 fn set(snapshot: &mut Snapshot) -> &mut Set {

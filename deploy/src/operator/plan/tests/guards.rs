@@ -161,6 +161,22 @@ fn invalid_prefix_rules_are_not_applied() {
 }
 
 #[test]
+fn no_member_of_an_open_cluster_restarts_without_a_decision() {
+    for decision in
+        [json!({"allowAnonymous": true}), json!({"closed": true}), json!({"roles": {"anonymous": {}}})]
+    {
+        let mut snapshot = running("0 1 2", Some(0));
+        set_anonymous(&mut snapshot, Anonymous::Everything);
+        snapshot.cluster.spec.config = typed(json!({"log_filter": "debug"}));
+        assert_eq!(reconcile(&mut snapshot), "");
+        assert_state(&snapshot, Reason::InvalidSpec, "set security.allowAnonymous");
+
+        snapshot.cluster.spec.security = typed(decision);
+        assert!(reconcile(&mut snapshot).starts_with("check"));
+    }
+}
+
+#[test]
 fn no_secret_is_read_whose_name_could_change_the_url() {
     let sources = ["s3.eu-1", "..", "a/b", ""].map(|name| json!({"secretRef": {"name": name}}));
     let template: PodTemplateSpec =
