@@ -67,6 +67,12 @@ schema knows only which values there are, and of which kind. */}}
 {{- end -}}
 {{- end -}}
 
+{{- range .Values.extraEnv -}}
+{{- if eq .name "BALSA_ALLOW_ANONYMOUS" -}}
+{{- fail "extraEnv cannot have BALSA_ALLOW_ANONYMOUS: set security.allowAnonymous instead" -}}
+{{- end -}}
+{{- end -}}
+
 {{- include "balsa.checkBackup" . -}}
 
 {{- $metrics := .Values.metrics -}}

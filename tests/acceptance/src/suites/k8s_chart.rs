@@ -72,6 +72,7 @@ const REJECTED: &[(&[&str], &str)] = &[
     (&["listenHost=127.0.0.1"], "where nobody outside of the Pod reaches a node"),
     (&["serviceAccount.create=false"], "name the account that the nodes are to have"),
     (&["config.slot=3"], "config.slot cannot be set"),
+    (&["extraEnv[0].name=BALSA_ALLOW_ANONYMOUS"], "set security.allowAnonymous instead"),
     (&["config.peer-listen=0.0.0.0:1"], "config.peer-listen cannot be set"),
     (&["enabled=false"], "add `condition: balsa.enabled`"),
     (&["replicas=3"], "'replicas' not allowed"),
