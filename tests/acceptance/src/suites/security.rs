@@ -47,6 +47,8 @@ const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 const MEMORY_MAX: u64 = 64 << 20;
 /// The number of invalid handshakes in one burst, all open at the same time.
 const CROWD: usize = 1_000;
+/// The duration of the handshake flood. In a much shorter one, the p99 latency would measure only the burst.
+const FLOOD: Duration = Duration::from_secs(60);
 /// The number of handshake bursts sent after the handshake flood, and the memory growth allowed during those
 /// bursts: less than half of each connection's 4 KiB buffer.
 const LATER_CROWDS: usize = 4;
@@ -76,8 +78,7 @@ pub(crate) async fn run(arguments: &Arguments, quick: bool) -> Outcome<Verdict> 
         Row::Places => places().await.map(Verdict::Pass),
         Row::Downgrade => downgrade().await.map(Verdict::Pass),
         Row::Clocks => clocks().await.map(Verdict::Pass),
-        Row::Handshakes if quick => handshakes(1, Duration::from_secs(10)).await,
-        Row::Handshakes => handshakes(3, Duration::from_secs(60)).await,
+        Row::Handshakes => handshakes(if quick { 1 } else { 3 }).await,
         Row::Watchers => watchers(if quick { 2_000 } else { 10_000 }).await.map(Verdict::Pass),
     }
 }
@@ -474,21 +475,15 @@ async fn flood(addresses: Vec<SocketAddr>, impostor: PeerTls, until: Instant) ->
 
 /// Measures puts on an idle cluster and then during a handshake flood with a burst. Returns the factor by
 /// which the p99 latency grew.
-async fn slowed_by_flood(
-    cluster: &Cluster,
-    leader: usize,
-    files: &KeyFiles,
-    hello: &[u8],
-    span: Duration,
-) -> Outcome<f64> {
+async fn slowed_by_flood(cluster: &Cluster, leader: usize, files: &KeyFiles, hello: &[u8]) -> Outcome<f64> {
     let impostor = impostor(files)?;
     let connection = || Connection::new(cluster.address(leader));
-    let calm = percentile_99(good_clients(connection(), Instant::now() + span / 2).await?);
+    let calm = percentile_99(good_clients(connection(), Instant::now() + FLOOD / 2).await?);
     let mut addresses = Vec::new();
     for node in 0..3 {
         addresses.extend([cluster.address(node).to_owned(), cluster.argument(node, "--peer-listen")?]);
     }
-    let until = Instant::now() + span;
+    let until = Instant::now() + FLOOD;
     let bad =
         tokio::spawn(flood(addresses.iter().flat_map(|address| address.parse()).collect(), impostor, until));
 
@@ -498,7 +493,7 @@ async fn slowed_by_flood(
     let busy = good.await.context("put")??;
     let (busy, tried) = (percentile_99(busy), bad.await.context("send bad handshakes")??);
     println!(
-        "{tried} bad handshakes in {span:?} and {CROWD} at once: p99 of puts {busy:.1?} instead of {calm:.1?}"
+        "{tried} bad handshakes in {FLOOD:?} and {CROWD} at once: p99 of puts {busy:.1?} instead of {calm:.1?}"
     );
     Ok(busy.div_duration_f64(calm.max(Duration::from_millis(2))))
 }
@@ -524,12 +519,12 @@ struct FloodImpact {
 
 /// Floods a new cluster with handshakes, and then sends more bursts to its leader. Fails if there is an
 /// election.
-async fn handshake_flood_impact(span: Duration) -> Outcome<FloodImpact> {
+async fn handshake_flood_impact() -> Outcome<FloodImpact> {
     let (mut cluster, files) = authenticated_cluster(&[]).await?;
     let (leader, term) = leader_and_term(&cluster).await?;
     let hello = hello_of(&impostor(&files)?).await?;
     let memory = (0..3).map(|node| cluster.process(node).resident_bytes()).collect::<Outcome<Vec<_>>>()?;
-    let slowed = slowed_by_flood(&cluster, leader, &files, &hello, span).await?;
+    let slowed = slowed_by_flood(&cluster, leader, &files, &hello).await?;
     // The allocator retains freed memory for a while. If later handshake bursts need no more memory, nothing
     // has leaked.
     let flooded = cluster.process(leader).resident_bytes_peak()?;
@@ -553,10 +548,10 @@ async fn handshake_flood_impact(span: Duration) -> Outcome<FloodImpact> {
 
 /// Runs the handshake flood on several clusters. Disks and CPUs sometimes stall without any flood, so
 /// latencies use the median over the clusters. Memory uses the maximum.
-async fn handshakes(clusters: usize, span: Duration) -> Outcome<Verdict> {
+async fn handshakes(clusters: usize) -> Outcome<Verdict> {
     let mut harms = Vec::new();
     for _ in 0..clusters {
-        harms.push(handshake_flood_impact(span).await?);
+        harms.push(handshake_flood_impact().await?);
     }
     let slowed = median(harms.iter().map(|harm| harm.slowed));
     let late_ms = median(harms.iter().map(|harm| harm.late_ms));
