@@ -128,8 +128,10 @@ impl Keeper {
         }
 
         let names: BTreeSet<String> = declared.0.keys().cloned().collect();
+        let omission = self.omit_public_members(&mut declared);
+
         // One failure must not delay the revocation in another role.
-        let mut result = self.omit_public_members(&mut declared);
+        let mut result = Ok(());
         if let Some(cluster) = self.handle.status().cluster
             && view.position().level() >= DECLARED_ROLES_LEVEL
         {
@@ -153,7 +155,7 @@ impl Keeper {
         {
             result = result.and(self.write(view, name, Some(role)).await);
         }
-        result
+        result.and(omission)
     }
 
     /// Removes the members that would admit anyone, and reports one of them. The rest of their roles still applies.

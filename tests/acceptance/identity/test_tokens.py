@@ -196,6 +196,27 @@ class Tokens(Test):
 
         self.allow("team", "ci:repo:acme@1/*", "ci:acme/*", "ci:repository_owner:acme:*", "gitlab:project_path:acme/*", "own:*")
 
+    def test_a_stored_pattern_does_not_admit_all_users_of_a_public_provider(self):
+        key, url = Key("rsa", alg="RS256"), "https://token.actions.githubusercontent.com"
+        issuers = {"ci": {"url": url, "audience": "balsa", "keys": json.dumps({"keys": [key.jwk]})}}
+        owner, stranger = (key.sign({"iss": url, "aud": "balsa", "sub": f"repo:{name}/shop:pull_request"}) for name in ["acme", "acme-2"])
+
+        # The node accepts the member because it does not know the issuer yet.
+        cluster = self.cluster = Cluster(self, {})
+        self.allow_through_api("shop", "ci:repo:acme*")
+        cluster.restart(0, issuers)
+
+        # The second request finds the token in the cache.
+        for _ in range(2):
+            response = cluster.put("shop/k", stranger)
+            self.assertEqual(response.status_code, 401, response.text)
+            self.assertIn("`ci:repo:acme*`, which would admit anyone", response.text)
+        self.assertEqual(cluster.grpc("KV/Range", ["shop/k"], stranger)[0], UNAUTHENTICATED)
+
+        self.allow("shop", "ci:repo:acme/*")
+        self.assert_writes(owner, ["shop"])
+        self.assert_writes(stranger, [], ["shop"])
+
     def test_rotation_outage_and_restart(self):
         issuer, cluster = self.start(size=3)
         self.allow("shop", "sso:alice")

@@ -126,14 +126,13 @@ impl Principal {
             Some(AccessError::UnknownToken(self.token.clone()))
         }
     }
-}
 
-/// Returns the permissions of a principal in `view`, or those of an anonymous caller.
-fn grant_of(principal: Option<&Principal>, view: &View) -> Grant {
-    match principal {
-        Some(Principal { issued: Some(issued), .. }) => issued.grant_in(view),
-        Some(principal) => Grant { rights: view.access().rights_of(&principal.name), claims: None },
-        None => Grant { rights: Arc::clone(view.access().anonymous()), claims: None },
+    /// Returns the principal's permissions in `view`.
+    fn grant_in(&self, view: &View) -> Result<Grant, AccessError> {
+        match &self.issued {
+            Some(issued) => issued.grant_in(view),
+            None => Ok(Grant { rights: view.access().rights_of(&self.name), claims: None }),
+        }
     }
 }
 
@@ -196,11 +195,13 @@ impl Caller {
             return Err(ReadError::Unavailable(Unavailable::NoLeader).into());
         }
 
-        if principal.is_none() {
-            service.admit_anonymous(&view, credentials, connection)?;
-        }
-
-        let Grant { rights, claims } = grant_of(principal.as_ref(), &view);
+        let Grant { rights, claims } = match &principal {
+            Some(principal) => principal.grant_in(&view)?,
+            None => {
+                service.admit_anonymous(&view, credentials, connection)?;
+                Grant::anonymous(&view)
+            }
+        };
         Ok(Caller {
             principal: principal.map(Box::new),
             revocation: None,
@@ -215,16 +216,18 @@ impl Caller {
     /// Returns this caller with its permissions in `view`. It becomes anonymous if its token was revoked or
     /// has expired, or its password was replaced.
     pub(crate) fn reauthorized(&self, view: &View) -> Caller {
-        let revocation = match &self.principal {
-            Some(principal) => principal.revocation(view).map(Box::new),
-            None => self.revocation.clone(),
+        let granted = self.principal.as_ref().map(|principal| match principal.revocation(view) {
+            Some(error) => Err(error),
+            None => principal.grant_in(view),
+        });
+        let (principal, revocation, Grant { rights, claims }) = match granted {
+            Some(Ok(grant)) => (self.principal.clone(), None, grant),
+            Some(Err(error)) => (None, Some(Box::new(error)), Grant::anonymous(view)),
+            None => (None, self.revocation.clone(), Grant::anonymous(view)),
         };
 
-        let principal = self.principal.as_deref().filter(|_| revocation.is_none());
-        let Grant { rights, claims } = grant_of(principal, view);
-
         Caller {
-            principal: principal.cloned().map(Box::new),
+            principal,
             revocation,
             rights,
             claims,

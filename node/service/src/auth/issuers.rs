@@ -1,6 +1,7 @@
 //! The token issuers in this node's settings, and the callers that they authenticate.
 
 use super::access_error::AccessError;
+use super::public_issuers::check_member_of;
 use super::signing_keys::{KeySource, SigningKeys, VerifyError};
 use balsa_https::provider::Provider;
 use balsa_log::DiskDir;
@@ -35,6 +36,7 @@ pub(crate) struct IssuedCaller {
     /// Whether the issuer has left the groups out of the token.
     pub(crate) omits_groups: bool,
     pub(crate) signer: Signer,
+    issuer_url: String,
     claims: Claims,
     ends: SystemTime,
     /// The last result of [`IssuedCaller::grant_in`], with the index of the change of roles that it follows.
@@ -46,6 +48,13 @@ pub(crate) struct IssuedCaller {
 pub(crate) struct Grant {
     pub(crate) rights: Arc<Rights>,
     pub(crate) claims: Option<Arc<Claims>>,
+}
+
+impl Grant {
+    /// Returns the permissions of unauthenticated callers.
+    pub(crate) fn anonymous(view: &View) -> Grant {
+        Grant { rights: Arc::clone(view.access().anonymous()), claims: None }
+    }
 }
 
 impl Issuer {
@@ -109,6 +118,7 @@ impl Issuer {
                 name: format!("{}:{}", self.name, issued.name),
                 omits_groups: issued.omits_groups,
                 signer: issued.signer,
+                issuer_url: self.settings.url.clone(),
                 claims: Claims { groups: issued.groups },
                 ends: SystemTime::UNIX_EPOCH + Duration::from_secs(issued.ends),
                 grant: Mutex::default(),
@@ -184,12 +194,21 @@ impl IssuedCaller {
         self.claims.groups.iter().map(|group| group_member(&self.name, group)).collect()
     }
 
-    /// Returns the caller's permissions in `view`.
-    pub(crate) fn grant_in(&self, view: &View) -> Grant {
+    /// Returns the caller's permissions in `view`. Fails if the caller matches a member that would admit anyone,
+    /// which a role can have if it was restored, or written before this node knew the issuer.
+    pub(crate) fn grant_in(&self, view: &View) -> Result<Grant, AccessError> {
         let position = view.position();
         let mut last = self.grant.lock();
         if let Some((_, grant)) = last.as_ref().filter(|(access, _)| *access == position.access) {
-            return grant.clone();
+            return Ok(grant.clone());
+        }
+
+        for member in view.access().patterns_matching(&self.name) {
+            check_member_of(&self.issuer_url, member).map_err(|why| {
+                AccessError::UnacceptableToken(format!(
+                    "this token is rejected until an administrator corrects the role in which {why}"
+                ))
+            })?;
         }
 
         let claims = view.access().relevant_claims(&self.name, &self.claims);
@@ -197,7 +216,7 @@ impl IssuedCaller {
 
         let grant = Grant { rights, claims: Some(Arc::new(claims)) };
         *last = Some((position.access, grant.clone()));
-        grant
+        Ok(grant)
     }
 }
 

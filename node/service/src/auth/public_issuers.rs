@@ -10,22 +10,19 @@ const PUBLIC_URLS: [&str; 3] =
 impl Service {
     /// Rejects a role's member if it is a pattern that anyone can match by registering a suitable name.
     pub fn check_member(&self, member: &str) -> Result<(), String> {
-        let Some((_, pattern)) = member.strip_suffix('*').and_then(|member| member.split_once(':')) else {
-            return Ok(());
-        };
-
         let issuer = self.issuers.iter().find(|issuer| Some(issuer.name()) == issuer_of(member));
-        let Some(url) = issuer.map(|issuer| issuer.url()).filter(|url| PUBLIC_URLS.contains(url)) else {
-            return Ok(());
-        };
+        issuer.map_or(Ok(()), |issuer| check_member_of(issuer.url(), member))
+    }
+}
 
-        if has_whole_owner(pattern) {
-            return Ok(());
-        }
-        Err(format!(
+/// Does what [`Service::check_member`] does, for a member of the issuer at `url`.
+pub(super) fn check_member_of(url: &str, member: &str) -> Result<(), String> {
+    match member.strip_suffix('*').and_then(|member| member.split_once(':')) {
+        Some((_, pattern)) if PUBLIC_URLS.contains(&url) && !has_whole_owner(pattern) => Err(format!(
             "a member is `{member}`, which would admit anyone, because {url} issues tokens to all of its users; \
              name a caller or a group, or put the owner's whole name and a slash before the *"
-        ))
+        )),
+        _ => Ok(()),
     }
 }
 

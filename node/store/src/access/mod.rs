@@ -219,6 +219,12 @@ impl Access {
         Claims { groups: claims.groups.iter().filter(is_listed).cloned().collect() }
     }
 
+    /// Returns the members of the form `ISSUER:START*` that match the caller `name`.
+    pub fn patterns_matching(&self, name: &str) -> impl Iterator<Item = &str> {
+        let patterns = self.name_patterns.iter().map(String::as_str);
+        patterns.filter(|pattern| name.starts_with(&pattern[..pattern.len() - 1]))
+    }
+
     /// Rebuilds the index of role members, in time linear in their number.
     fn index_members(&mut self) {
         let count = self.roles.values().map(|role| role.members.len()).sum();
@@ -245,9 +251,8 @@ impl Access {
     /// Computes the permissions of a caller that a token issuer has authenticated.
     fn find_rights_of_issued(&self, name: &str, claims: &Claims) -> Rights {
         let groups: Vec<String> = claims.groups.iter().map(|group| group_member(name, group)).collect();
-        let matches = |pattern: &&String| name.starts_with(&pattern[..pattern.len() - 1]);
-        let patterns = self.name_patterns.iter().filter(matches);
-        self.rights_of_members(patterns.chain(&groups).map(String::as_str).chain([name]), None)
+        let members = self.patterns_matching(name).chain(groups.iter().map(String::as_str));
+        self.rights_of_members(members.chain([name]), None)
     }
 
     /// Combines the roles that list any of these members, and `anonymous`.
