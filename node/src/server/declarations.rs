@@ -7,6 +7,7 @@
 //! outlasts the installation.
 
 mod prefixes;
+mod public_members;
 mod rule_plan;
 
 use crate::config::Roles;
@@ -17,7 +18,7 @@ use balsa_service::roles;
 use balsa_service::{Error, RuleChange, Service};
 use balsa_shell::threads::Handle;
 use balsa_store::access::ADMIN;
-use balsa_store::command::{self, Caller, Command, Operation, PutRole};
+use balsa_store::command::{self, Caller, Command, CommandResult, Operation, PutRole};
 use balsa_store::{Access, DECLARED_ROLES_LEVEL, Reader, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,8 +36,8 @@ enum SyncError {
     Api(#[from] ApiError),
     #[error("the StatefulSet's annotation balsa.kv/roles is invalid: {0}")]
     Invalid(String),
-    #[error("the role `{0}` lacks a declared member: {1}")]
-    PublicMember(String, String),
+    #[error("some declared members are omitted: {0}")]
+    PublicMembers(String),
     #[error("cannot write the role `{0}`: {1}")]
     Write(String, String),
     #[error("the StatefulSet's annotation balsa.kv/prefixes is invalid: {0}")]
@@ -94,6 +95,9 @@ struct Keeper {
 
 impl Keeper {
     async fn sync(&mut self, leads: bool) -> Result<(), SyncError> {
+        let may_write_roles = leads && self.service.has_cluster_key();
+        let removal = if may_write_roles { self.remove_public_members().await } else { Ok(()) };
+
         // The view is older than the declaration, so a deposed leader cannot undo what its successor did for
         // a newer one.
         let view = self.reader.load().view();
@@ -104,10 +108,9 @@ impl Keeper {
         };
 
         // A failure with the roles does not hold up the prefix rules.
-        let may_write_roles = leads && self.service.has_cluster_key();
         let roles = self.sync_roles(&view, declarations.roles, recorded, may_write_roles).await;
         let prefixes = self.sync_prefixes(&view, declarations.prefixes.as_deref(), leads).await;
-        roles.and(prefixes)
+        removal.and(roles).and(prefixes)
     }
 
     /// Publishes the names of the declared roles and, with `may_write`, makes the stored roles equal to them.
@@ -158,19 +161,6 @@ impl Keeper {
         result.and(omission)
     }
 
-    /// Removes the members that would admit anyone, and reports one of them. The rest of their roles still applies.
-    fn omit_public_members(&self, declared: &mut Roles) -> Result<(), SyncError> {
-        let mut result = Ok(());
-        for (name, role) in &mut declared.0 {
-            role.members.retain(|member| {
-                let Err(why) = self.service.check_member(member) else { return true };
-                result = Err(SyncError::PublicMember(name.clone(), why));
-                false
-            });
-        }
-        result
-    }
-
     /// Deletes the recorded roles that are not in `names`, and then records `names`.
     async fn delete_retired(
         &self,
@@ -204,6 +194,7 @@ impl Keeper {
             Caller { name: "root".to_owned(), judged_at: view.position().access, ..Caller::default() };
         let command = Command { caller: Some(caller), ..Command::of(operation) };
         match self.handle.write(&command, Instant::now() + INTERVAL).await?.result {
+            Some(CommandResult::PreconditionFailed(_)) => Err(Error::RolesChanged),
             Some(rejected) if rejected.is_rejection() => Err(Error::from_reply(rejected, false)),
             _ => Ok(()),
         }

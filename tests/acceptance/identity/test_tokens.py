@@ -188,6 +188,7 @@ class Tokens(Test):
         wait_for("the reason in the log", lambda: "`ci:*`, which would admit anyone" in cluster.log())
 
         wide = ["ci:*", "ci:re*", "ci:repo:*", "ci:repo:acme*", "gitlab:project_path:*", "google:*", "google:alice@*"]
+        wide += ["ci:environment:production:*", "ci:ref:refs/heads/main:*", "ci:environment:repo:*"]
         for member in wide:
             response = cluster.http("PUT", "/v1/roles/team", cluster.admin, json={"members": ["bob", member]})
             self.assertEqual(response.status_code, 400, member)
@@ -195,27 +196,32 @@ class Tokens(Test):
         self.assertEqual(cluster.http("GET", "/v1/roles/team", cluster.admin).status_code, 404)
 
         self.allow("team", "ci:repo:acme@1/*", "ci:acme/*", "ci:repository_owner:acme:*", "gitlab:project_path:acme/*", "own:*")
+        self.allow("team", "ci:repository_owner_id:1:*", "ci:environment:production:repo:acme/*")
 
     def test_a_stored_pattern_does_not_admit_all_users_of_a_public_provider(self):
         key, url = Key("rsa", alg="RS256"), "https://token.actions.githubusercontent.com"
         issuers = {"ci": {"url": url, "audience": "balsa", "keys": json.dumps({"keys": [key.jwk]})}}
         owner, stranger = (key.sign({"iss": url, "aud": "balsa", "sub": f"repo:{name}/shop:pull_request"}) for name in ["acme", "acme-2"])
 
-        # The node accepts the member because it does not know the issuer yet.
-        cluster = self.cluster = Cluster(self, {})
-        self.allow_through_api("shop", "ci:repo:acme*")
-        cluster.restart(0, issuers)
+        # The nodes accept these members, because they do not know the issuer yet.
+        cluster = self.cluster = Cluster(self, {}, size=3)
+        self.allow_through_api("shop", "ci:repo:acme*", "ci:repo:acme/*", "ci:*")
+        self.allow_through_api("ops", "ci:repo:*", "bob")
 
-        # The second request finds the token in the cache.
+        # A follower rejects the token while the leader leaves the roles as they are. The second request finds it cached.
+        follower = next(slot for slot in range(3) if not cluster.status()["leader_address"].endswith(f":{cluster.ports[slot]}"))
+        cluster.restart(follower, issuers)
         for _ in range(2):
-            response = cluster.put("shop/k", stranger)
-            self.assertEqual(response.status_code, 401, response.text)
-            self.assertIn("`ci:repo:acme*`, which would admit anyone", response.text)
-        self.assertEqual(cluster.grpc("KV/Range", ["shop/k"], stranger)[0], UNAUTHENTICATED)
+            self.assertIn(cluster.put("shop/k", stranger, follower).status_code, [401, 403])
 
-        self.allow("shop", "ci:repo:acme/*")
-        self.assert_writes(owner, ["shop"])
-        self.assert_writes(stranger, [], ["shop"])
+        for slot in {0, 1, 2} - {follower}:
+            cluster.restart(slot, issuers)
+        wait_for("the removal", lambda: cluster.put("shop/k", owner).ok)
+        wait_for("the warning", lambda: any("removed members from a role" in cluster.log(slot) for slot in range(3)))
+        members = [cluster.http("GET", f"/v1/roles/{role}", cluster.admin).json()["members"] for role in ["shop", "ops"]]
+        self.assertEqual(members, [["ci:repo:acme/*"], ["bob"]])
+        self.assert_writes(owner, ["shop"], ["ops"])
+        self.assert_writes(stranger, [], ["shop", "ops"])
 
     def test_rotation_outage_and_restart(self):
         issuer, cluster = self.start(size=3)

@@ -195,7 +195,7 @@ impl IssuedCaller {
     }
 
     /// Returns the caller's permissions in `view`. Fails if the caller matches a member that would admit anyone,
-    /// which a role can have if it was restored, or written before this node knew the issuer.
+    /// which a role can have until the leader removes it.
     pub(crate) fn grant_in(&self, view: &View) -> Result<Grant, AccessError> {
         let position = view.position();
         let mut last = self.grant.lock();
@@ -206,7 +206,7 @@ impl IssuedCaller {
         for member in view.access().patterns_matching(&self.name) {
             check_member_of(&self.issuer_url, member).map_err(|why| {
                 AccessError::UnacceptableToken(format!(
-                    "this token is rejected until an administrator corrects the role in which {why}"
+                    "this token is rejected until the leader has corrected a role in which {why}"
                 ))
             })?;
         }

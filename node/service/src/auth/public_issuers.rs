@@ -7,6 +7,19 @@ use balsa_wire::roles::issuer_of;
 const PUBLIC_URLS: [&str; 3] =
     ["https://token.actions.githubusercontent.com", "https://gitlab.com", "https://accounts.google.com"];
 
+/// The claims in a subject whose values start with a name that only one user can register. An ID is such a
+/// name too, but an environment or a branch is not.
+const OWNER_CLAIMS: [&str; 8] = [
+    "repo",
+    "repository",
+    "repository_owner",
+    "enterprise",
+    "actor",
+    "workflow_ref",
+    "job_workflow_ref",
+    "project_path",
+];
+
 impl Service {
     /// Rejects a role's member if it is a pattern that anyone can match by registering a suitable name.
     pub fn check_member(&self, member: &str) -> Result<(), String> {
@@ -26,8 +39,12 @@ pub(super) fn check_member_of(url: &str, member: &str) -> Result<(), String> {
     }
 }
 
-/// Returns whether the start of a name, such as `repo:acme/` or `acme/`, has a separator after the owner's name.
+/// Returns whether the start of a name, such as `repo:acme/` or `acme/`, has an owner's name and a separator.
 fn has_whole_owner(pattern: &str) -> bool {
-    let without_label = pattern.split_once(':').map_or(pattern, |(_, rest)| rest);
-    pattern.contains('/') || without_label.contains(':')
+    let parts: Vec<&str> = pattern.split(':').collect();
+    let has_owner_at = |(index, pair): (usize, &[&str])| {
+        let is_whole = pair[1].contains('/') || index + 2 < parts.len();
+        is_whole && (OWNER_CLAIMS.contains(&pair[0]) || pair[0].ends_with("_id"))
+    };
+    parts[0].contains('/') || parts.windows(2).enumerate().any(has_owner_at)
 }
