@@ -188,7 +188,7 @@ class Tokens(Test):
         wait_for("the reason in the log", lambda: "`ci:*`, which would admit anyone" in cluster.log())
 
         wide = ["ci:*", "ci:re*", "ci:repo:*", "ci:repo:acme*", "gitlab:project_path:*", "google:*", "google:alice@*"]
-        wide += ["ci:environment:production:*", "ci:ref:refs/heads/main:*", "ci:environment:repo:*"]
+        wide += ["ci:environment:production:*", "ci:ref:refs/heads/main:*", "ci:environment:repo:*", "ci:repo_property_team_id:1:*"]
         for member in wide:
             response = cluster.http("PUT", "/v1/roles/team", cluster.admin, json={"members": ["bob", member]})
             self.assertEqual(response.status_code, 400, member)
@@ -208,16 +208,22 @@ class Tokens(Test):
         self.allow_through_api("shop", "ci:repo:acme*", "ci:repo:acme/*", "ci:*")
         self.allow_through_api("ops", "ci:repo:*", "bob")
 
-        # A follower rejects the token while the leader leaves the roles as they are. The second request finds it cached.
-        follower = next(slot for slot in range(3) if not cluster.status()["leader_address"].endswith(f":{cluster.ports[slot]}"))
-        cluster.restart(follower, issuers)
+        # One node's settings remove no member, even while it leads. It rejects the token, also from its cache.
+        # The declared role shows when that node has examined the roles.
+        cluster.flags = ["--roles", json.dumps({"declared": {"members": ["bob"]}})]
+        cluster.restart(0, issuers)
+        cluster.as_admin("transfer", "--slot", "0")
+        wait_for("the declared role", lambda: cluster.http("GET", "/v1/roles/declared", cluster.admin).ok)
         for _ in range(2):
-            self.assertIn(cluster.put("shop/k", stranger, follower).status_code, [401, 403])
+            response = cluster.put("shop/k", stranger)
+            self.assertEqual(response.status_code, 401, response.text)
+            self.assertIn("which would admit anyone", response.text)
+        self.assertEqual(cluster.grpc("KV/Range", ["shop/k"], stranger)[0], UNAUTHENTICATED)
 
-        for slot in {0, 1, 2} - {follower}:
+        for slot in [1, 2]:
             cluster.restart(slot, issuers)
         wait_for("the removal", lambda: cluster.put("shop/k", owner).ok)
-        wait_for("the warning", lambda: any("removed members from a role" in cluster.log(slot) for slot in range(3)))
+        wait_for("the warning", lambda: any("removed a member from a role" in cluster.log(slot) for slot in range(3)))
         members = [cluster.http("GET", f"/v1/roles/{role}", cluster.admin).json()["members"] for role in ["shop", "ops"]]
         self.assertEqual(members, [["ci:repo:acme/*"], ["bob"]])
         self.assert_writes(owner, ["shop"], ["ops"])

@@ -7,17 +7,21 @@ use balsa_wire::roles::issuer_of;
 const PUBLIC_URLS: [&str; 3] =
     ["https://token.actions.githubusercontent.com", "https://gitlab.com", "https://accounts.google.com"];
 
-/// The claims in a subject whose values start with a name that only one user can register. An ID is such a
-/// name too, but an environment or a branch is not.
-const OWNER_CLAIMS: [&str; 8] = [
+/// The claims in a subject whose values start with a name or an ID that only one user can have.
+const OWNER_CLAIMS: [&str; 13] = [
+    "actor",
+    "actor_id",
+    "enterprise",
+    "enterprise_id",
+    "job_workflow_ref",
+    "project_id",
+    "project_path",
     "repo",
     "repository",
+    "repository_id",
     "repository_owner",
-    "enterprise",
-    "actor",
+    "repository_owner_id",
     "workflow_ref",
-    "job_workflow_ref",
-    "project_path",
 ];
 
 impl Service {
@@ -44,7 +48,7 @@ fn has_whole_owner(pattern: &str) -> bool {
     let parts: Vec<&str> = pattern.split(':').collect();
     let has_owner_at = |(index, pair): (usize, &[&str])| {
         let is_whole = pair[1].contains('/') || index + 2 < parts.len();
-        is_whole && (OWNER_CLAIMS.contains(&pair[0]) || pair[0].ends_with("_id"))
+        is_whole && OWNER_CLAIMS.contains(&pair[0])
     };
     parts[0].contains('/') || parts.windows(2).enumerate().any(has_owner_at)
 }

@@ -33,6 +33,16 @@ impl Service {
         }
     }
 
+    /// Returns whether more than half of the members are known to have this node's settings for an issuer.
+    pub fn majority_shares_issuer(&self, name: &str) -> bool {
+        let Some(own) = self.issuers.iter().find(|issuer| issuer.name() == name) else { return false };
+        let is_same = |facts: &IssuerFacts| facts.name == name && facts.fingerprint == own.fingerprint();
+
+        let status = self.status();
+        let members = self.issuers_by_slot(&status);
+        2 * members.values().filter(|issuers| issuers.iter().any(is_same)).count() > status.members.len()
+    }
+
     /// Returns the issuers of the members whose settings are known, by slot.
     pub(super) fn issuers_by_slot(&self, status: &Status) -> BTreeMap<u32, Vec<IssuerFacts>> {
         let mut members = self.gossip.state().known.issuers_by_slot(status);

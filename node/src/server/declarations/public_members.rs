@@ -2,15 +2,18 @@
 
 use super::{Keeper, SyncError};
 use crate::config::Roles;
-use balsa_store::command::{Operation, PutRole, Role};
+use balsa_store::command::{Operation, PutRole, issuer_of};
 
 impl Keeper {
     /// Removes such members from the declaration, and reports them. The rest of their roles still applies.
     pub(super) fn omit_public_members(&self, declared: &mut Roles) -> Result<(), SyncError> {
         let mut reasons = Vec::new();
         for (name, role) in &mut declared.0 {
-            let removed = self.remove_from(role);
-            reasons.extend(removed.iter().map(|why| format!("in the role `{name}`, {why}")));
+            role.members.retain(|member| {
+                let Err(why) = self.service.check_member(member) else { return true };
+                reasons.push(format!("in the role `{name}`, {why}"));
+                false
+            });
         }
         if reasons.is_empty() { Ok(()) } else { Err(SyncError::PublicMembers(reasons.join("; "))) }
     }
@@ -18,30 +21,29 @@ impl Keeper {
     /// Removes such members from the stored roles. A role can have one if it was restored, or written by a node
     /// that did not know the issuer.
     pub(super) async fn remove_public_members(&self) -> Result<(), SyncError> {
-        let is_public = |member: &String| self.service.check_member(member).is_err();
         loop {
             let view = self.reader.load().view();
-            let mut roles = view.access().roles().iter();
-            let Some((name, role)) = roles.find(|(_, role)| role.members.iter().any(is_public)) else {
-                return Ok(());
-            };
+            let found = view.access().roles().iter().find_map(|(name, role)| {
+                let (member, reason) =
+                    role.members.iter().find_map(|member| Some((member, self.reason_to_remove(member)?)))?;
+                Some((name, role, member, reason))
+            });
+            let Some((name, role, member, reason)) = found else { return Ok(()) };
 
             let mut role = role.clone();
-            let reason = self.remove_from(&mut role).join("; ");
+            role.members.retain(|other| other != member);
             let put =
                 PutRole { name: name.clone(), role: Some(role), if_access: Some(view.position().access) };
             self.propose(&view, Operation::PutRole(put))
                 .await
                 .map_err(|error| SyncError::Write(name.clone(), error.to_string()))?;
-            tracing::warn!(role = name, reason, "removed members from a role");
+            tracing::warn!(role = name, reason, "removed a member from a role");
         }
     }
 
-    /// Removes such members from one role, and returns the reason for each.
-    fn remove_from(&self, role: &mut Role) -> Vec<String> {
-        let mut reasons = Vec::new();
-        role.members
-            .retain(|member| self.service.check_member(member).map_err(|why| reasons.push(why)).is_ok());
-        reasons
+    /// Returns why a stored member must be removed. That cannot be undone, so one node's settings are not enough.
+    fn reason_to_remove(&self, member: &str) -> Option<String> {
+        let reason = self.service.check_member(member).err()?;
+        self.service.majority_shares_issuer(issuer_of(member)?).then_some(reason)
     }
 }
