@@ -189,6 +189,7 @@ class Tokens(Test):
 
         wide = ["ci:*", "ci:re*", "ci:repo:*", "ci:repo:acme*", "gitlab:project_path:*", "google:*", "google:alice@*"]
         wide += ["ci:environment:production:*", "ci:ref:refs/heads/main:*", "ci:environment:repo:*", "ci:repo_property_team_id:1:*"]
+        wide += ["ci:job_workflow_ref:acme/*"]
         for member in wide:
             response = cluster.http("PUT", "/v1/roles/team", cluster.admin, json={"members": ["bob", member]})
             self.assertEqual(response.status_code, 400, member)

@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// An identity provider that this node trusts.
 pub struct Issuer {
     name: String,
-    settings: IssuerSettings,
+    settings: Arc<IssuerSettings>,
     keys: SigningKeys<Verifier>,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct IssuedCaller {
     /// Whether the issuer has left the groups out of the token.
     pub(crate) omits_groups: bool,
     pub(crate) signer: Signer,
-    issuer_url: String,
+    issuer: Arc<IssuerSettings>,
     claims: Claims,
     ends: SystemTime,
     /// The last result of [`IssuedCaller::grant_in`], with the index of the change of roles that it follows.
@@ -60,7 +60,7 @@ impl Grant {
 impl Issuer {
     /// Creates an issuer without keys. [`Issuer::follow_keys`] supplies them.
     pub fn new(name: String, settings: IssuerSettings) -> Issuer {
-        Issuer { name, settings, keys: SigningKeys::default() }
+        Issuer { name, settings: Arc::new(settings), keys: SigningKeys::default() }
     }
 
     /// Keeps the issuer's keys current, until the future is dropped.
@@ -72,8 +72,8 @@ impl Issuer {
         &self.name
     }
 
-    pub(crate) fn url(&self) -> &str {
-        &self.settings.url
+    pub(crate) fn settings(&self) -> &IssuerSettings {
+        &self.settings
     }
 
     /// Returns why the keys cannot be fetched, if that is so.
@@ -83,7 +83,7 @@ impl Issuer {
 
     /// Returns a hash of the settings that decide which tokens are valid and whom they name.
     pub(crate) fn fingerprint(&self) -> u64 {
-        let IssuerSettings { url, audience, name_claim, groups_claim, .. } = &self.settings;
+        let IssuerSettings { url, audience, name_claim, groups_claim, .. } = self.settings();
         xxh3_64(
             [url, &audience.join("\n"), name_claim, groups_claim].map(String::as_str).join("\0").as_bytes(),
         )
@@ -91,7 +91,7 @@ impl Issuer {
 
     /// Describes the issuer for a client that needs a token.
     pub(crate) fn describe(&self) -> wire::Issuer {
-        let IssuerSettings { url, audience, client_id, scopes, .. } = &self.settings;
+        let IssuerSettings { url, audience, client_id, scopes, .. } = self.settings();
         let audience = &audience[0];
         let mut issuer = wire::Issuer::default();
         issuer.name.clone_from(&self.name);
@@ -118,7 +118,7 @@ impl Issuer {
                 name: format!("{}:{}", self.name, issued.name),
                 omits_groups: issued.omits_groups,
                 signer: issued.signer,
-                issuer_url: self.settings.url.clone(),
+                issuer: Arc::clone(&self.settings),
                 claims: Claims { groups: issued.groups },
                 ends: SystemTime::UNIX_EPOCH + Duration::from_secs(issued.ends),
                 grant: Mutex::default(),
@@ -204,7 +204,7 @@ impl IssuedCaller {
         }
 
         for member in view.access().patterns_matching(&self.name) {
-            check_member_of(&self.issuer_url, member).map_err(|why| {
+            check_member_of(&self.issuer, member).map_err(|why| {
                 AccessError::UnacceptableToken(format!(
                     "this token is rejected until the leader has corrected a role in which {why}"
                 ))

@@ -1,19 +1,21 @@
 //! A guard against role members that would match everyone with an account at a public issuer.
 
 use crate::state::Service;
+use balsa_wire::issuers::IssuerSettings;
 use balsa_wire::roles::issuer_of;
 
 /// The issuers that give a token for any audience to each of their users.
 const PUBLIC_URLS: [&str; 3] =
     ["https://token.actions.githubusercontent.com", "https://gitlab.com", "https://accounts.google.com"];
 
-/// The claims in a subject whose values start with a name or an ID that only one user can have.
+/// The claims whose values start with a name or an ID that only one user can have. `job_workflow_ref` is not among
+/// them, because anyone can call a public reusable workflow.
 const OWNER_CLAIMS: [&str; 13] = [
     "actor",
     "actor_id",
     "enterprise",
     "enterprise_id",
-    "job_workflow_ref",
+    "namespace_path",
     "project_id",
     "project_path",
     "repo",
@@ -28,27 +30,49 @@ impl Service {
     /// Rejects a role's member if it is a pattern that anyone can match by registering a suitable name.
     pub fn check_member(&self, member: &str) -> Result<(), String> {
         let issuer = self.issuers.iter().find(|issuer| Some(issuer.name()) == issuer_of(member));
-        issuer.map_or(Ok(()), |issuer| check_member_of(issuer.url(), member))
+        issuer.map_or(Ok(()), |issuer| check_member_of(issuer.settings(), member))
     }
 }
 
-/// Does what [`Service::check_member`] does, for a member of the issuer at `url`.
-pub(super) fn check_member_of(url: &str, member: &str) -> Result<(), String> {
-    match member.strip_suffix('*').and_then(|member| member.split_once(':')) {
-        Some((_, pattern)) if PUBLIC_URLS.contains(&url) && !has_whole_owner(pattern) => Err(format!(
-            "a member is `{member}`, which would admit anyone, because {url} issues tokens to all of its users; \
-             name a caller or a group, or put the owner's whole name and a slash before the *"
-        )),
-        _ => Ok(()),
+/// Does what [`Service::check_member`] does, for a member of the issuer with these settings.
+pub(super) fn check_member_of(settings: &IssuerSettings, member: &str) -> Result<(), String> {
+    let IssuerSettings { url, name_claim, .. } = settings;
+    let Some((_, pattern)) = member.strip_suffix('*').and_then(|member| member.split_once(':')) else {
+        return Ok(());
+    };
+    if !PUBLIC_URLS.contains(&url.as_str()) || has_whole_owner(name_claim, pattern) {
+        return Ok(());
     }
+    Err(format!(
+        "a member is `{member}`, which would admit anyone, because {url} issues tokens to all of its users; \
+         name a caller or a group, or put the whole name of the caller's owner and a slash before the *"
+    ))
 }
 
 /// Returns whether the start of a name, such as `repo:acme/` or `acme/`, has an owner's name and a separator.
-fn has_whole_owner(pattern: &str) -> bool {
+fn has_whole_owner(name_claim: &str, pattern: &str) -> bool {
+    if name_claim != "sub" {
+        return OWNER_CLAIMS.contains(&name_claim) && pattern.contains('/');
+    }
+
+    // A subject lists claims and their values. None starts with a path, so such a pattern admits nobody.
     let parts: Vec<&str> = pattern.split(':').collect();
     let has_owner_at = |(index, pair): (usize, &[&str])| {
         let is_whole = pair[1].contains('/') || index + 2 < parts.len();
         is_whole && OWNER_CLAIMS.contains(&pair[0])
     };
     parts[0].contains('/') || parts.windows(2).enumerate().any(has_owner_at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::has_whole_owner;
+
+    #[test]
+    fn a_slash_is_enough_only_in_a_claim_that_names_the_owner() {
+        assert!(has_whole_owner("repository", "acme/"));
+        assert!(!has_whole_owner("repository", "acme"));
+        assert!(!has_whole_owner("ref", "refs/heads/"));
+        assert!(!has_whole_owner("job_workflow_ref", "acme/"));
+    }
 }

@@ -177,7 +177,7 @@ fn authenticate_jwt(service: &Service, secret: &str) -> Result<Principal, Access
     if !service.issuers.is_empty() {
         let claims = UnverifiedClaims::of(secret)
             .map_err(|why| AccessError::UnacceptableToken(format!("invalid token: {why}")))?;
-        if let Some(issuer) = service.issuers.iter().find(|issuer| claims.is_from(issuer.url())) {
+        if let Some(issuer) = service.issuers.iter().find(|issuer| claims.is_from(&issuer.settings().url)) {
             return issuer.check(secret).map(Principal::issued);
         }
         let is_account = claims.sub.as_str().is_some_and(|subject| subject.starts_with(jwt::ACCOUNT_SUBJECT));
