@@ -189,7 +189,7 @@ class Tokens(Test):
 
         wide = ["ci:*", "ci:re*", "ci:repo:*", "ci:repo:acme*", "gitlab:project_path:*", "google:*", "google:alice@*"]
         wide += ["ci:environment:production:*", "ci:ref:refs/heads/main:*", "ci:environment:repo:*", "ci:repo_property_team_id:1:*"]
-        wide += ["ci:job_workflow_ref:acme/*"]
+        wide += ["ci:job_workflow_ref:acme/*", "ci:environment:enterprise:repo:*"]
         for member in wide:
             response = cluster.http("PUT", "/v1/roles/team", cluster.admin, json={"members": ["bob", member]})
             self.assertEqual(response.status_code, 400, member)
@@ -198,6 +198,7 @@ class Tokens(Test):
 
         self.allow("team", "ci:repo:acme@1/*", "ci:acme/*", "ci:repository_owner:acme:*", "gitlab:project_path:acme/*", "own:*")
         self.allow("team", "ci:repository_owner_id:1:*", "ci:environment:production:repo:acme/*")
+        self.allow("team", "ci:repo:acme@*", "ci:pull_request:repo:acme/*", "gitlab:namespace_id:7:*")
 
     def test_a_stored_pattern_does_not_admit_all_users_of_a_public_provider(self):
         key, url = Key("rsa", alg="RS256"), "https://token.actions.githubusercontent.com"

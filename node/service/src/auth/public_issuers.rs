@@ -10,11 +10,12 @@ const PUBLIC_URLS: [&str; 3] =
 
 /// The claims whose values start with a name or an ID that only one user can have. `job_workflow_ref` is not among
 /// them, because anyone can call a public reusable workflow.
-const OWNER_CLAIMS: [&str; 13] = [
+const OWNER_CLAIMS: [&str; 14] = [
     "actor",
     "actor_id",
     "enterprise",
     "enterprise_id",
+    "namespace_id",
     "namespace_path",
     "project_id",
     "project_path",
@@ -55,13 +56,17 @@ fn has_whole_owner(name_claim: &str, pattern: &str) -> bool {
         return OWNER_CLAIMS.contains(&name_claim) && pattern.contains('/');
     }
 
-    // A subject lists claims and their values. None starts with a path, so such a pattern admits nobody.
-    let parts: Vec<&str> = pattern.split(':').collect();
-    let has_owner_at = |(index, pair): (usize, &[&str])| {
-        let is_whole = pair[1].contains('/') || index + 2 < parts.len();
-        is_whole && OWNER_CLAIMS.contains(&pair[0])
-    };
-    parts[0].contains('/') || parts.windows(2).enumerate().any(has_owner_at)
+    // A subject lists claims and their values. `pull_request` has no value, and GitHub puts an ID after `@`.
+    let mut parts = pattern.split(':').peekable();
+    while let Some(claim) = parts.find(|&part| part != "pull_request") {
+        let is_whole = parts.next().is_some_and(|value| value.contains(['/', '@'])) || parts.peek().is_some();
+        if is_whole && OWNER_CLAIMS.contains(&claim) {
+            return true;
+        }
+    }
+
+    // No subject starts with a path, so such a pattern admits nobody.
+    pattern.split(':').next().is_some_and(|claim| claim.contains('/'))
 }
 
 #[cfg(test)]
