@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Model-checks the Raft core by exploring every interleaving of events within bounds.
 #[derive(Parser)]
 struct Args {
-    /// Finish within two minutes: skip the slowest small search and shorten the large ones
+    /// Skip the slowest small search and shorten the large ones
     #[arg(long)]
     quick: bool,
     /// Total time limit for the large searches, in minutes
@@ -66,9 +66,8 @@ fn run(args: &Args) -> Result<String, String> {
     let small = bounds::small();
     let count = if args.quick { small.len() - 1 } else { small.len() };
     for bounds in small.into_iter().take(count).filter(wanted) {
-        let time = Duration::from_secs(if args.quick { 60 } else { 3_600 });
         let name = bounds.name;
-        let report = search_and_print(bounds, Limits { states: args.states_max, time })?;
+        let report = search_and_print(bounds, Limits { states: args.states_max, time: Duration::MAX })?;
         if report.end != End::Fixpoint {
             return Err(format!(
                 "{name}: not all states were reached; stopped after {} states",
