@@ -17,9 +17,9 @@ use balsa_harness::load::{self, Keys, Operation};
 use std::time::{Duration, Instant};
 
 const NODES: usize = 3;
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 6;
 /// The number of initial rounds in which memory may grow, because buffers and caches are still filling.
-const WARM_UP_ROUNDS: usize = 2;
+const WARM_UP_ROUNDS: usize = 3;
 /// The number of connections that write keys.
 const CONNECTIONS: usize = 96;
 /// The count and size of filler writes, which together exceed the amount of log that a node retains.
