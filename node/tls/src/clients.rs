@@ -26,7 +26,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -251,7 +251,14 @@ impl ClientTls {
         let hello = timeout(HANDSHAKE_TIMEOUT, LazyConfigAcceptor::new(Acceptor::default(), Socket(stream)))
             .await??;
 
-        self.with_permit(async {
+        // Clients that have given up leave the queue. Otherwise, their retries would keep it too long for anyone.
+        let _permit = tokio::select! {
+            biased;
+            () = hello.io.closed() => return Err(io::ErrorKind::UnexpectedEof.into()),
+            permit = self.wait_for_turn() => permit,
+        };
+
+        self.with_timeout(async {
             // Another node identifies itself through ALPN, and gets the peers' mTLS configuration.
             let is_node =
                 hello.client_hello().alpn().is_some_and(|mut offered| offered.any(|name| name == PROTOCOL));
@@ -303,12 +310,15 @@ impl ClientTls {
         }
     }
 
-    /// Runs a TLS handshake once the concurrency limit permits. The handshake times out sooner while all
-    /// permits are in use.
-    async fn with_permit<T>(&self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        let _permit = self.permits.acquire().await;
+    /// Waits until the concurrency limit and the pace allow another TLS handshake.
+    async fn wait_for_turn(&self) -> Option<SemaphorePermit<'_>> {
+        let permit = self.permits.acquire().await.ok();
         self.pace.next().await;
+        permit
+    }
 
+    /// Runs a TLS handshake, which times out sooner while all permits are in use.
+    async fn with_timeout<T>(&self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         // A slow handshake gives up its permit as soon as a check finds that none is free.
         let is_evicted = async {
             sleep(HANDSHAKE_TIMEOUT_UNDER_LOAD).await;
@@ -531,7 +541,10 @@ mod tests {
                 begun.fetch_add(1, Ordering::Relaxed);
                 std::future::pending::<io::Result<()>>().await
             };
-            tokio::spawn(async move { tls.with_permit(stalls).await });
+            tokio::spawn(async move {
+                let _permit = tls.wait_for_turn().await;
+                tls.with_timeout(stalls).await
+            });
         }
         while begun.load(Ordering::Relaxed) <= HANDSHAKES_MAX {
             tokio::task::yield_now().await;
@@ -543,6 +556,29 @@ mod tests {
             since.elapsed() < HANDSHAKE_TIMEOUT,
             "a good client waited until they had had all their time"
         );
+    }
+
+    #[tokio::test]
+    async fn a_client_that_disconnects_leaves_the_queue_of_handshakes() {
+        let keys = ClusterKeys::parse(new_key().unwrap().as_bytes()).unwrap();
+        let tls = ClientTls::new(&keys, PeerTls::new(&keys, true).unwrap()).unwrap();
+        let _others = tls.permits.acquire_many(HANDSHAKES_MAX as u32).await.unwrap();
+
+        let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()));
+        let config = config.with_protocol_versions(DEFAULT_VERSIONS).unwrap();
+        let config = config.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+        let name = ServerName::try_from("localhost").unwrap();
+        let mut hello = Vec::new();
+        rustls::ClientConnection::new(Arc::new(config), name).unwrap().write_tls(&mut hello).unwrap();
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        client.write_all(&hello).await.unwrap();
+        drop(client);
+
+        let accepting = tls.accept(listener.accept().await.unwrap().0, Protocols::Http1);
+        let ended = timeout(HANDSHAKE_TIMEOUT, accepting).await.expect("it still waits for its turn");
+        assert_eq!(ended.err().unwrap().kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[tokio::test]
