@@ -310,11 +310,11 @@ impl ClientTls {
         }
     }
 
-    /// Waits until the concurrency limit and the pace allow another TLS handshake.
+    /// Waits until the pace and the concurrency limit allow another TLS handshake.
     async fn wait_for_turn(&self) -> Option<SemaphorePermit<'_>> {
-        let permit = self.permits.acquire().await.ok();
-        self.pace.next().await;
-        permit
+        // The turn is held until a permit is free, so that the pacer alone decides the order.
+        let _turn = self.pace.next().await;
+        self.permits.acquire().await.ok()
     }
 
     /// Runs a TLS handshake, which times out sooner while all permits are in use.

@@ -244,7 +244,7 @@ pub async fn accept(stream: TcpStream, tls: Option<&PeerTls>) -> io::Result<Acce
     {
         let stream = BufReader::with_capacity(READ_BYTES, stream);
         let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-        tls.0.pace.next().await;
+        drop(tls.0.pace.next().await);
         let stream = hello.into_stream(tls.server()).await?;
         return Ok(Accepted { stream: Box::new(stream), lacks_key: false });
     }
