@@ -54,6 +54,8 @@ const HANDSHAKES_MAX: usize = 256;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shorter TLS handshake timeout that applies while the limit of concurrent handshakes is reached.
 const HANDSHAKE_TIMEOUT_UNDER_LOAD: Duration = Duration::from_secs(1);
+/// The first byte of a TLS record that holds an alert.
+const ALERT_RECORD: u8 = 21;
 
 /// The TLS acceptor of the client listeners. It also accepts other nodes that connect to a client port.
 /// Clones share all state.
@@ -254,7 +256,7 @@ impl ClientTls {
         // Clients that have given up leave the queue. Otherwise, their retries would keep it too long for anyone.
         let _permit = tokio::select! {
             biased;
-            () = hello.io.closed() => return Err(io::ErrorKind::UnexpectedEof.into()),
+            () = abandoned(&hello.io.0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             permit = self.wait_for_turn() => permit,
         };
 
@@ -353,6 +355,14 @@ impl ClientTls {
 
         let verified = jwt::administrator(signer.keys.all(), token)?;
         Ok(verified.inspect(|verified| signer.checked.insert(token, verified.ends, verified.clone())))
+    }
+}
+
+/// Completes when a client gives up after its ClientHello. Most just disconnect, but Java sends an alert first.
+async fn abandoned(stream: &TcpStream) {
+    let mut next = [0];
+    if stream.peek(&mut next).await.is_ok_and(|count| count > 0) && next != [ALERT_RECORD] {
+        std::future::pending().await
     }
 }
 
@@ -579,6 +589,20 @@ mod tests {
         let accepting = tls.accept(listener.accept().await.unwrap().0, Protocols::Http1);
         let ended = timeout(HANDSHAKE_TIMEOUT, accepting).await.expect("it still waits for its turn");
         assert_eq!(ended.err().unwrap().kind(), io::ErrorKind::UnexpectedEof);
+    }
+
+    #[tokio::test]
+    async fn only_an_alert_after_the_hello_abandons_a_handshake() {
+        const CHANGE_CIPHER_SPEC_RECORD: u8 = 20;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for (record, expected) in [(ALERT_RECORD, true), (CHANGE_CIPHER_SPEC_RECORD, false)] {
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            client.write_all(&[record]).await.unwrap();
+            let (stream, _) = listener.accept().await.unwrap();
+            stream.readable().await.unwrap();
+
+            assert_eq!(timeout(Duration::ZERO, abandoned(&stream)).await.is_ok(), expected, "{record}");
+        }
     }
 
     #[tokio::test]

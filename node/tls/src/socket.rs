@@ -17,15 +17,6 @@ const JOINED_BYTES: usize = 1024;
 #[derive(Debug)]
 pub struct Socket(pub TcpStream);
 
-impl Socket {
-    /// Completes when the other side has closed the connection without sending more data.
-    pub(crate) async fn closed(&self) {
-        if self.0.peek(&mut [0]).await.is_ok_and(|count| count > 0) {
-            std::future::pending().await
-        }
-    }
-}
-
 impl AsyncRead for Socket {
     fn poll_read(
         mut self: Pin<&mut Self>,
