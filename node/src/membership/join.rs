@@ -92,7 +92,7 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
 }
 
 /// Fails if the cluster at `url` has a member that this node would ignore, and so could never catch up with,
-/// or if this node would exit as its member.
+/// or if this node would exit as its member. Also fails if the member at `url` cannot tell yet.
 async fn check_cluster(url: &str, settings: &MembershipSettings) -> Result<(), JoinError> {
     let seen: ClusterAnswer = call(url, Method::GET, "/v1/cluster", Vec::new(), settings).await?;
     if settings.needs_authentication && seen.security.anonymous == Anonymous::Everything {
@@ -104,6 +104,8 @@ async fn check_cluster(url: &str, settings: &MembershipSettings) -> Result<(), J
         Some((level, slot)) if level.max(seen.feature_level) < OLDEST_LEVEL => {
             Err(JoinError::Outdated { slot, level })
         }
+        // After a restart, a member reports roles and levels from a log that it has not fully applied.
+        _ if !seen.caught_up => Err(JoinError::NotCaughtUp(url.to_owned())),
         _ => Ok(()),
     }
 }
@@ -289,6 +291,8 @@ pub(super) enum JoinError {
          allow_anonymous"
     )]
     NoAuthentication,
+    #[error("the node at {0} has no leader, or has not caught up with it")]
+    NotCaughtUp(String),
     #[error("{0} is a member's peer port; pass its client URL to --join, which has port 3000 by default")]
     PeerPort(String),
     #[error(
@@ -395,6 +399,12 @@ mod tests {
     /// Starts a fake member of cluster 8 that accepts join requests. If `rejects` is set, it always rejects
     /// the first node ID that it sees.
     async fn member(rejects: bool) -> String {
+        let mut status = ClusterAnswer::default();
+        status.caught_up = true;
+        member_with_status(status, rejects).await
+    }
+
+    async fn member_with_status(status: ClusterAnswer, rejects: bool) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(async move {
@@ -408,7 +418,7 @@ mod tests {
                 let asked =
                     request.find('{').map(|at| serde_json::from_str::<AddMember>(&request[at..]).unwrap());
                 let (status, body) = match asked {
-                    None => ("200 OK", serde_json::to_string(&ClusterAnswer::default()).unwrap()),
+                    None => ("200 OK", serde_json::to_string(&status).unwrap()),
                     Some(asked) if rejects && first.get_or_insert(asked.id.clone()) == &asked.id => {
                         ("409 Conflict", "{}".to_string())
                     }
@@ -446,6 +456,23 @@ mod tests {
         assert!(is_unreachable_from("https://kv-0:3000", "[::1]:3300"));
         assert!(!is_unreachable_from("http://10.0.0.1:3000", "10.0.0.2:3300"));
         assert!(!is_unreachable_from("http://localhost:3000", "127.0.0.1:3300"));
+    }
+
+    /// A restarted member of an open cluster rejects anonymous callers until it has applied its log.
+    #[tokio::test]
+    async fn only_a_member_that_has_caught_up_can_show_that_authentication_is_enabled() {
+        let mut settings = Config::from_settings(Settings::default()).membership();
+        settings.needs_authentication = true;
+        let check = async |caught_up, anonymous| {
+            let mut status = ClusterAnswer::default();
+            status.caught_up = caught_up;
+            status.security.anonymous = anonymous;
+            check_cluster(&member_with_status(status, false).await, &settings).await
+        };
+
+        assert!(matches!(check(false, Anonymous::Nothing).await, Err(JoinError::NotCaughtUp(_))));
+        assert!(matches!(check(true, Anonymous::Everything).await, Err(JoinError::NoAuthentication)));
+        check(true, Anonymous::Nothing).await.unwrap();
     }
 
     /// The cluster rejects an ID forever if it added and removed that ID before the joining node got a
