@@ -163,11 +163,10 @@ async fn a_write_through_any_node_is_audited_there_as_its_client() -> Outcome<()
         audited(&mut cluster, node, &["403", "`sweeper` may not read `a`"]).await?;
     }
     for node in 0..3 {
-        assert_eq!(
-            cluster.process(node).log().matches("/clear").count(),
-            1,
-            "nobody notes what was forwarded"
-        );
+        // The warning about a slow request also names the route.
+        let log = cluster.process(node).log();
+        let audits = log.lines().filter(|line| line.contains(" audit ") && line.contains("/clear"));
+        assert_eq!(audits.count(), 1, "nobody notes what was forwarded");
     }
     Ok(())
 }
