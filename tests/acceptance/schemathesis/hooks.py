@@ -68,7 +68,7 @@ def map_case(context, case):
                 query[name] = MOMENTS[len(str(query[name])) % len(MOMENTS)]
         if path == "/v1/undo" and isinstance(case.body, dict):
             case.body.pop("cursor", None)  # only valid with the revision that it came from
-            if "revision" in case.body:
+            if case.body.get("revision") is not None:
                 case.body.pop("revisions", None)
             else:
                 case.body.pop("along_with", None)
