@@ -68,6 +68,12 @@ func persisted(reports []report.ClientReport) (requests []model.EtcdRequest, err
 			apply(model.EtcdRequest{Type: model.LeaseGrant, LeaseGrant: &model.LeaseGrantRequest{LeaseID: revoke.LeaseID}})
 		}
 	}
+	// No watch shows whether a failed compaction took effect, and the validators assume that it did not unless it is listed.
+	for _, request := range failed {
+		if request.Type == model.Compact {
+			requests = append(requests, request)
+		}
+	}
 	return requests, nil
 }
 
