@@ -224,8 +224,9 @@ pub enum Effect<T: Tickets> {
     /// Try to repair the damaged store from this node's own files, and report a success with
     /// [`Event::StoreResumed`].
     Recheck(Replay),
-    /// Delete the store's rows, and report that with [`Event::StoreDamaged`].
-    DiscardStore,
+    /// Delete the store's rows, and report that with [`Event::StoreDamaged`]. Do nothing if a snapshot beyond
+    /// this index has been installed meanwhile.
+    DiscardStore(Index),
     /// Open a snapshot of the store for a peer, or resume the transfer that is already in progress.
     BeginSnapshot {
         /// The peer that needs the snapshot.

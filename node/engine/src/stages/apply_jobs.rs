@@ -47,8 +47,8 @@ pub enum ApplyJob<T: Tickets> {
     ReleaseMemory,
     /// Try to repair a damaged store from this node's own files, unless a snapshot is arriving.
     Recheck(Replay),
-    /// Delete the store's rows to make room for a snapshot.
-    Discard,
+    /// Delete the store's rows to make room for a snapshot, unless one beyond this index is already installed.
+    Discard(Index),
     /// Open a snapshot for a peer, unless one is already being sent to it.
     BeginSnapshot {
         /// The peer that needs the snapshot.
@@ -106,7 +106,7 @@ impl<T: Tickets> ApplyQueue<T> {
         match job {
             // Renewing the store's read view is urgent, because the old view pins data files that compaction
             // replaced, and a flush may be waiting for their disk space.
-            ApplyJob::Flushed(_) | ApplyJob::RenewView | ApplyJob::Discard => self.urgent.push_back(job),
+            ApplyJob::Flushed(_) | ApplyJob::RenewView | ApplyJob::Discard(_) => self.urgent.push_back(job),
             job => self.others.push_back(job),
         }
     }
@@ -217,6 +217,8 @@ pub struct StoreWriter {
     space_backoff: SpaceBackoff,
     /// Whether the engine has been told that the store is damaged.
     is_damage_reported: bool,
+    /// The index of the last snapshot that this writer has installed.
+    installed: Index,
 }
 
 impl StoreWriter {
@@ -227,6 +229,7 @@ impl StoreWriter {
             incoming: IncomingSnapshot::default(),
             space_backoff: SpaceBackoff::default(),
             is_damage_reported: false,
+            installed: Index::ZERO,
         }
     }
 
@@ -306,7 +309,9 @@ impl StoreWriter {
                 Ok(Outcome::default())
             }
             ApplyJob::Recheck(replay) => self.recheck(&replay),
-            ApplyJob::Discard => self.discard(),
+            // The engine hears of an installation only later, and may have counted the new files as outdated.
+            ApplyJob::Discard(outdated) if self.installed > outdated => Ok(Outcome::default()),
+            ApplyJob::Discard(_) => self.discard(),
             ApplyJob::BeginSnapshot { to } => {
                 let index = begin_snapshot(self.store(), to);
                 Ok(Outcome { event: Some(Event::SnapshotBegun { to, index }), ..Outcome::default() })
@@ -458,6 +463,7 @@ impl StoreWriter {
         if !self.stage.install(&meta, staged)? {
             return Ok(Outcome { receipt, ..Outcome::default() });
         }
+        self.installed = meta.index;
 
         // A snapshot repairs a damaged store, whose deferred entries may reach beyond it.
         let was_damaged = std::mem::take(&mut self.is_damage_reported);

@@ -205,8 +205,8 @@ mod tests {
     use crate::stages::snapshot_send::{OutgoingSnapshot, SendOutcome};
     use crate::tests::Numbers;
     use balsa_log::{DiskDir, SimDisk};
-    use balsa_raft::Term;
     use balsa_raft::membership::Membership;
+    use balsa_raft::Term;
     use balsa_store::command::{self, Command, Operation, Put};
     use balsa_store::{MemoryRows, StoreConfig};
     use std::sync::Arc;
@@ -303,6 +303,30 @@ mod tests {
             disk.set_capacity(Some(750));
             assert!(!run(ApplyJob::SnapshotChunk { from: SENDER, id: 1, sequence: 0, data: Bytes::new() }));
         }
+    }
+
+    #[test]
+    fn a_request_to_delete_the_outdated_store_spares_a_snapshot_that_has_replaced_it() {
+        let (sender, receiver) = (store(KEYS), store(0));
+        let (mut outgoing, mut incoming) = (outgoing(1, &sender, 1), IncomingSnapshot::default());
+        ask(&mut outgoing, &mut incoming, &receiver);
+        let install = loop {
+            let (id, sequence, data) = chunk(&mut outgoing).unwrap();
+            if let ChunkOutcome::Complete(staged, meta) = incoming.take(SENDER, id, sequence, &data) {
+                break ApplyJob::Install { from: SENDER, id, staged, meta };
+            }
+        };
+
+        let disk = Arc::new(SimDisk::default());
+        let mut writer =
+            StoreWriter::new(ApplyStage::new(receiver, DiskDir { disk, path: "data".into() }, 0));
+        let mut is_discarded_by = |job| {
+            writer.run_job::<Numbers>(job, |_, _| unreachable!()).unwrap();
+            writer.store().is_discarded()
+        };
+        assert!(!is_discarded_by(install));
+        assert!(!is_discarded_by(ApplyJob::Discard(Index(KEYS - 1))));
+        assert!(is_discarded_by(ApplyJob::Discard(Index(KEYS))));
     }
 
     #[test]

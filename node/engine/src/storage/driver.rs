@@ -168,11 +168,12 @@ impl<T: Tickets> Engine<T> {
             node = %self.config.id,
             "deleting the outdated store, because a snapshot does not fit beside it; a quorum of the other voters has its data"
         );
-        self.effects.push(Effect::DiscardStore);
+        let applied = self.raft.applied_index();
+        let outdated = self.retention.durable().max(applied);
+        self.effects.push(Effect::DiscardStore(outdated));
 
         // The applied entries can no longer be replayed, and the snapshot may need their space too.
-        let applied = self.raft.applied_index();
-        self.retention.note_store_replaced(self.retention.durable().max(applied));
+        self.retention.note_store_replaced(outdated);
         self.release_log(applied);
     }
 

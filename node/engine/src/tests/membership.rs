@@ -189,7 +189,7 @@ impl Node {
                     }
                     Effect::ReplyWrite(_, response) => self.writes.push(response),
                     Effect::Flush => self.flushes += 1,
-                    Effect::DiscardStore => self.has_discarded_store = true,
+                    Effect::DiscardStore(_) => self.has_discarded_store = true,
                     Effect::Log(LogJob::DeleteSpares) => self.has_deleted_spares = true,
                     Effect::Log(LogJob::AllowReserve(is_allowed)) => self.is_reserve_allowed = is_allowed,
                     Effect::Inspect(_) => self.inspections += 1,

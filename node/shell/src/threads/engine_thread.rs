@@ -475,7 +475,7 @@ impl Driver {
                 self.apply_lane.send(ApplyJob::ReleaseMemory);
             }
             Effect::Recheck(replay) => self.apply_lane.send(ApplyJob::Recheck(replay)),
-            Effect::DiscardStore => self.apply_lane.send(ApplyJob::Discard),
+            Effect::DiscardStore(outdated) => self.apply_lane.send(ApplyJob::Discard(outdated)),
 
             Effect::BeginSnapshot { to } => self.apply_lane.send(ApplyJob::BeginSnapshot { to }),
             Effect::StreamSnapshot { to, term, meta } => self.streams.start(to, term, meta),

@@ -261,11 +261,11 @@ impl World {
                 self.process(slot).apply_queue.push(ApplyJob::Recheck(replay));
                 Ok(())
             }
-            Effect::DiscardStore => {
+            Effect::DiscardStore(outdated) => {
                 self.report.saw("store deleted for a snapshot");
                 self.trace.line(self.now, format_args!("node {slot} deletes its store"));
                 self.check_newer_copies(slot)?;
-                self.process(slot).apply_queue.push(ApplyJob::Discard);
+                self.process(slot).apply_queue.push(ApplyJob::Discard(outdated));
                 Ok(())
             }
             Effect::BeginSnapshot { to } => {
