@@ -205,8 +205,8 @@ mod tests {
     use crate::stages::snapshot_send::{OutgoingSnapshot, SendOutcome};
     use crate::tests::Numbers;
     use balsa_log::{DiskDir, SimDisk};
-    use balsa_raft::membership::Membership;
     use balsa_raft::Term;
+    use balsa_raft::membership::Membership;
     use balsa_store::command::{self, Command, Operation, Put};
     use balsa_store::{MemoryRows, StoreConfig};
     use std::sync::Arc;
