@@ -92,9 +92,16 @@ pub(super) async fn join(mut blank: BlankNode<'_>, mut url: String) -> Result<Me
 }
 
 /// Fails if the cluster at `url` has a member that this node would ignore, and so could never catch up with,
-/// or if this node would exit as its member. Also fails if the member at `url` cannot tell yet.
+/// or if this node would exit as its member. Also fails if neither `url` nor its leader can tell yet.
 async fn check_cluster(url: &str, settings: &MembershipSettings) -> Result<(), JoinError> {
-    let seen: ClusterAnswer = call(url, Method::GET, "/v1/cluster", Vec::new(), settings).await?;
+    let mut seen: ClusterAnswer = call(url, Method::GET, "/v1/cluster", Vec::new(), settings).await?;
+    // A member that cannot catch up, for example with a full disk, still forwards the join request.
+    if !seen.caught_up
+        && let Some(leader) = &seen.leader_address
+    {
+        seen = call(leader, Method::GET, "/v1/cluster", Vec::new(), settings).await?;
+    }
+
     if settings.needs_authentication && seen.security.anonymous == Anonymous::Everything {
         return Err(JoinError::NoAuthentication);
     }
@@ -463,16 +470,23 @@ mod tests {
     async fn only_a_member_that_has_caught_up_can_show_that_authentication_is_enabled() {
         let mut settings = Config::from_settings(Settings::default()).membership();
         settings.needs_authentication = true;
-        let check = async |caught_up, anonymous| {
+        let start = async |caught_up, anonymous, leader: Option<String>| {
             let mut status = ClusterAnswer::default();
             status.caught_up = caught_up;
             status.security.anonymous = anonymous;
-            check_cluster(&member_with_status(status, false).await, &settings).await
+            status.leader_address = leader.map(|url| url.replace("http://", ""));
+            member_with_status(status, false).await
         };
+        let check = async |url: String| check_cluster(&url, &settings).await;
 
-        assert!(matches!(check(false, Anonymous::Nothing).await, Err(JoinError::NotCaughtUp(_))));
-        assert!(matches!(check(true, Anonymous::Everything).await, Err(JoinError::NoAuthentication)));
-        check(true, Anonymous::Nothing).await.unwrap();
+        let restarted = async |leader| start(false, Anonymous::Nothing, leader).await;
+        assert!(matches!(check(restarted(None).await).await, Err(JoinError::NotCaughtUp(_))));
+
+        let open = start(true, Anonymous::Everything, None).await;
+        assert!(matches!(check(restarted(Some(open)).await).await, Err(JoinError::NoAuthentication)));
+
+        let closed = start(true, Anonymous::Nothing, None).await;
+        check(restarted(Some(closed)).await).await.unwrap();
     }
 
     /// The cluster rejects an ID forever if it added and removed that ID before the joining node got a
